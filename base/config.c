@@ -519,7 +519,7 @@ static int parse_header(struct parser *p)
     }
     p->at++;
 
-    /* [a.b] creates `a` implicitly, and [a] may still follow once (G2). */
+    /* [a.b] creates `a` implicitly, and [a] may still follow once. */
     if (table->as.children.by_header) {
         return fail_at(p, opened, "the table [%s] is already in line %u; put all its keys there", table->key,
                        table->place.line);

@@ -6,7 +6,7 @@
  * Supported: [table] and [table.below] headers, bare and quoted keys, "basic" and 'literal' strings, decimal integers,
  * true and false, arrays (mixed, nested, over several lines), comments. Sizes and durations are strings (base/text.h).
  * Rejected with a clear error: dotted keys, inline tables, [[arrays of tables]], floats, dates, multi-line strings.
- * Rules, worded in README.md: G1 same result as TOML 1.0; G2 no duplicates; G3 bounded.
+ * An accepted file has the same values as in TOML 1.0. Duplicates are errors, and size and nesting are limited.
  * Thread: any; a finished tree never changes. */
 #ifndef LOCKSTEP_BASE_CONFIG_H
 #define LOCKSTEP_BASE_CONFIG_H

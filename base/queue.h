@@ -3,7 +3,7 @@
  * the queue is full, a push returns false and changes nothing.
  * Thread: any number of producers and one consumer.
  * Owns: the records' memory (capacity * record size, rounded up), allocated at open.
- * Rules, worded in README.md: Q1 popped once and in order; Q2 never wait, never allocate.
+ * Each record is popped once, and in its producer's order. Push and pop never wait, and never allocate.
  * A push does not wake the consumer: wake a sleeping consumer after the push (eventfd, uv_async_send).
  * Source: Vyukov's bounded MPMC queue, simplified for a single consumer. */
 #ifndef LOCKSTEP_BASE_QUEUE_H

@@ -21,7 +21,7 @@ struct reply {
     const uint8_t *body; /* the state machine's bytes; the reply does not own them */
     size_t body_bytes;
     bool is_repeated; /* the answer is that of an earlier copy */
-    bool is_partial;  /* SV9: further answers to the same query follow */
+    bool is_partial;  /* H15: further answers to the same query follow */
 };
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* crash_loop.h - crash-loop back-off for a state machine that gets the whole node killed while starting, for example
  * in a container with too little memory. Without a delay, the node would never stay up long enough to vote for the
- * skip or upgrade that fixes the problem (X3).
+ * skip or upgrade that fixes the problem.
  *
  * A killed process cannot record anything, so a start is counted in advance, as soon as the state machine is large.
  * The count is cleared when the state machine has caught up or the node stops cleanly. The count is the size of the

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* credentials.h - a node's certificate, CAs and [access] table, reloaded when their files change (TL4).
+/* credentials.h - a node's certificate, CAs and [access] table, reloaded when their files change.
  * Thread: loop. A node without [tls] has no credentials, so every function accepts NULL. */
 #ifndef LOCKSTEP_SERVER_CREDENTIALS_H
 #define LOCKSTEP_SERVER_CREDENTIALS_H

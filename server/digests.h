@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* digests.h - digests of the settings that must be equal on all nodes, to detect drift (O10). Thread: loop. */
+/* digests.h - digests of the settings that must be equal on all nodes, to detect drift. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_DIGESTS_H
 #define LOCKSTEP_SERVER_DIGESTS_H
 

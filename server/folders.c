@@ -3,7 +3,7 @@
  *
  * The checks of owners and mounts turn an obscure I/O error during startup into a message that says how to fix the
  * cause. The checks of writers are for security: the node loads plugins from these directories, so anyone who can
- * write there can run code as the node (Z5 in server/api/README.md). */
+ * write there can run code as the node (F15 in server/api/README.md). */
 #include "server/folders.h"
 
 #include <errno.h>
@@ -68,7 +68,7 @@ int folder_check_mount(const char *directory, char *why, size_t why_capacity)
         existing, existing);
 }
 
-/* Whether only this node belongs to the file's group (Z5). Many systems give each user a group of the same name with
+/* Whether only this node belongs to the file's group (F15). Many systems give each user a group of the same name with
  * no other members. Kubernetes gives a pod and its volumes an unnamed group (fsGroup). */
 static bool group_is_private(const struct stat *about)
 {

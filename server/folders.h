@@ -11,7 +11,7 @@
 int folders_find_plugin(const struct server_options *options, char *ret_path, size_t capacity, char *why,
                         size_t why_capacity);
 
-/* Returns EINVAL if other users can write the plugin or its directory, unless check_file_modes is off (Z5). */
+/* Returns EINVAL if other users can write the plugin or its directory, unless check_file_modes is off (F15). */
 int folders_check_plugin(const struct server_options *options, const char *path, char *why, size_t why_capacity);
 
 /* The same check for the data and journal directories. */

@@ -758,7 +758,7 @@ static void derived_apply(struct server_options *o)
     if (o->memory_limit_bytes == 0) o->memory_limit_bytes = system_memory_bytes();
 }
 
-/* Under load, memtables take up to four times their nominal size (DK9). By default, keep that within a quarter of the
+/* Under load, memtables take up to four times their nominal size. By default, keep that within a quarter of the
  * node's memory, and within half of the state machine's. */
 static void memtable_default_apply(struct reader *reader)
 {

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* relay_process.h - keeps the child process `lockstep shard relay` running while the node leads a shard (SH5).
+/* relay_process.h - keeps the child process `lockstep shard relay` running while the node leads a shard.
  * Thread: loop. */
 #ifndef LOCKSTEP_SERVER_RELAY_PROCESS_H
 #define LOCKSTEP_SERVER_RELAY_PROCESS_H

@@ -43,9 +43,9 @@ struct server_options {
     char config_path[4096]; /* credentials.c reads [access] from this file */
     struct server_tls_options tls;
 
-    bool keeps_quorum;      /* SIGTERM waits until the cluster can spare this node (O11) */
+    bool keeps_quorum;      /* SIGTERM waits until the cluster can spare this node */
     bool confines;          /* sandbox the state machine (X12); server_run() derives node.confinement */
-    bool checks_file_modes; /* reject files and directories that other users can write (Z5) */
+    bool checks_file_modes; /* reject files and directories that other users can write (F15) */
     bool insecure;          /* any address may be bound without TLS (TL5) */
 
     char listen_client[NODE_ADDRESS_BYTES_MAX];

@@ -8,7 +8,7 @@
  * A server runs the plugins of every release since 0.4, so struct lockstep_map may only grow at the end.
  *
  * Thread: the state machine thread.
- * Rules, defined in map/README.md: DK1 map-from-the-host; DK2 storage-is-no-behaviour. */
+ * Rule, defined in storage/lsm/README.md: DK2 storage-is-no-behaviour. */
 #ifndef LOCKSTEP_STATEMACHINE_HOST_MAP_H
 #define LOCKSTEP_STATEMACHINE_HOST_MAP_H
 
@@ -16,7 +16,7 @@
 
 enum { MAP_KEYSPACES = 16, MAP_PREFETCH_KEYS_MAX = 16 };
 
-/* Sums over the pairs of a keyspace (MS4). */
+/* Sums over the pairs of a keyspace. */
 struct map_totals {
     uint64_t count;
     uint64_t bytes; /* of keys and values */

@@ -60,14 +60,14 @@ enum backfill_stop {
     BACKFILL_NEEDS_SPACE = 2, /* it waits, because the state has reached twice its quota */
 };
 
-/* A migration that continues in the background (DK18). */
+/* A migration that continues in the background. */
 struct application_backfill {
     char name[LOCKSTEP_WORD_BYTES]; /* of a table or a type */
     uint64_t done, total;           /* rows */
     uint64_t is_stopped;            /* enum backfill_stop; 0 = it is running */
 };
 
-/* The statistics shown by `status`, the dashboard and /metrics (O8). They are not replicated state. All times are
+/* The statistics shown by `status`, the dashboard and /metrics. They are not replicated state. All times are
  * log time. */
 struct application {
     uint64_t size; /* set by the runner */
@@ -107,7 +107,7 @@ static inline const struct application_backfill *application_import(const struct
     return figures->backfill_count > 0 && strcmp(first->name, LOCKSTEP_IMPORT_BACKFILL) == 0 ? first : NULL;
 }
 
-/* A dry run's pass over all rows (DK17). It is all zero before the first step, and only the runtime changes it. */
+/* A dry run's pass over all rows (BG5). It is all zero before the first step, and only the runtime changes it. */
 struct runtime_check {
     uint64_t done, total; /* rows */
     uint64_t is_complete;
@@ -142,7 +142,7 @@ struct lockstep_runtime {
     int (*answer)(void *machine, uint32_t kind, const uint8_t *request, size_t bytes, struct lockstep_replies *replies);
     /* Fill the statistics, between two commands. */
     void (*report)(void *machine, struct application *ret);
-    /* Look up a command's idempotency key, between two commands (Y34). Returns an enum runtime_key. O(1). */
+    /* Look up a command's idempotency key, between two commands. Returns an enum runtime_key. O(1). */
     int (*recall_key)(void *machine, const struct lockstep_command *command, struct runtime_answer *ret);
     /* If the state machine is a shard, write what has changed since the last call, for other threads to read.
      * last           the highest number of a shard that the state machine knows
@@ -150,7 +150,7 @@ struct lockstep_runtime {
     void (*publish_shards)(void *machine, _Atomic uint64_t *last, _Atomic uint32_t *served_epochs);
     /* Write the words of a first command, for a new user. */
     void (*example)(const void *definition, char *ret, size_t capacity);
-    /* For an author's tests: deliver messages in any order that Y7 allows, by this seed and the command's position;
+    /* For an author's tests: deliver messages in any order that keeps each pair's order, by this seed and the position;
      * 0 = the default order. delays: in a shard, each message between buckets goes through the outbox from now on. */
     void (*shuffle)(void *machine, uint64_t seed, bool delays);
     /* For a debugger, between two commands: the JSON of the row TABLE/ID, or else the whole value of a key in the map.

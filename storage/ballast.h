@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ballast.h - keeps other programs from taking the disk space that this process will need (J12).
+/* ballast.h - keeps other programs from taking the disk space that this process will need.
  *
  * The ballast is an allocated file without a name, so it vanishes with the process. To this process, its space counts
  * as free: the real disk and LMDB draw on it when a write finds the file system full. Nothing above them needs to know.

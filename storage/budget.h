@@ -39,7 +39,7 @@ uint64_t budget_log_bytes(uint64_t space_bytes);
  * copy_bytes  what the next snapshot or full compaction writes if the state does not grow */
 uint64_t budget_reserve_bytes(const struct budget_usage *usage, uint64_t copy_bytes);
 
-/* The free space to keep from other programs (J12). log_bytes: of the entries that may add to the state. */
+/* The free space to keep from other programs. log_bytes: of the entries that may add to the state. */
 uint64_t budget_ballast_bytes(uint64_t log_bytes, uint64_t copy_bytes);
 
 #endif

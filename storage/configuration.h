@@ -46,7 +46,7 @@ struct configuration_member {
     char peer[CONFIGURATION_ADDRESS_BYTES_MAX];   /* HOST:PORT */
 };
 
-/* The values that a state machine gets from the cluster (struct lockstep_host). They never change (M10). */
+/* The values that a state machine gets from the cluster (struct lockstep_host). They never change (H12). */
 struct machine_constants {
     uint64_t first_quota_bytes;
     uint8_t secret[CONFIGURATION_SECRET_BYTES]; /* never shown; independent of the cluster's id */
@@ -57,7 +57,7 @@ struct configuration {
      * least four times as large. This limit never decreases. */
     uint64_t uncommitted_bytes_max;
     uint32_t level; /* enum durability_level */
-    /* M1: limits of sessions and idempotency keys. They never change in a group, so all replicas decide alike. */
+    /* E10: limits of sessions and idempotency keys. They never change in a group, so all replicas decide alike. */
     uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms, keys_max;
     struct machine_constants constants;
     /* The cluster of these members. Each `recover` or `backup restore` begins a new incarnation of the cluster, with a

@@ -66,7 +66,7 @@ enum fault_cause {
     CAUSE_NONE,
     CAUSE_SIGNAL,       /* detail: the signal that ended the process */
     CAUSE_EXIT,         /* detail: the exit status */
-    CAUSE_CALL_TIMEOUT, /* the call exceeded runner.call_timeout (X9) */
+    CAUSE_CALL_TIMEOUT, /* the call exceeded runner.call_timeout */
     CAUSE_RETURNED,     /* detail: the error that the call returned */
     CAUSE_FATAL,        /* detail: the code of the answer */
     CAUSE_POISON,       /* detail: the code of the answer */

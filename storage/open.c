@@ -17,7 +17,7 @@
  *   journal    frames
  *
  * The steps of a start, and the start that each file names after the step. A crash can leave any of these rows. Every
- * other combination means that files are from different times, and is rejected (I3).
+ * other combination means that files are from different times, and is rejected (J14).
  *
  *                                    boot       data.mdb   newest frame
  *   before                           {4, 4}     4          4
@@ -263,7 +263,7 @@ static int table_open(struct opening *o)
                               s->log.table.member_id, s->log.table.group, options->member_id, options->group,
                               ADVICE_LOST);
 
-    /* A crash during a start leaves data.mdb at one of these two starts; see the table at the top of the file (I3). */
+    /* A crash during a start leaves data.mdb at one of these two starts; see the table at the top of the file (J14). */
     if (s->log.table.boot != o->boot.boot && s->log.table.boot != o->boot.stored)
         return opening_refuse(o, LOCKSTEP_ECORRUPT,
                               "data.mdb is from start %" PRIu64 " and the file 'boot' from start %" PRIu64
@@ -1075,7 +1075,7 @@ static int open_steps(struct opening *o)
     if (rc != 0) return rc;
 
     /* Load the tail and finish the checks. The start is recorded only after all of them have passed, so that a
-     * rejected directory stays as it was (I3). */
+     * rejected directory stays as it was (J14). */
     ring_start(s->ring, &s->log.stored_base);
     rc = ring_fill(o, entry_bytes_max);
     if (rc == 0) rc = opening_check_level(o, opening_newest_level(o));

@@ -224,7 +224,7 @@ struct storage_log_thread {
     uint64_t ballast_transactions; /* `transactions` when the ballast was last resized */
     struct budget_usage usage;     /* from which space_bytes was computed */
     uint64_t measure_ns;           /* when to measure space_bytes again */
-    struct storage_start {         /* as of the opening of the storage (J13) */
+    struct storage_start {         /* as of the opening of the storage */
         uint64_t space_bytes;      /* the free space and the newest snapshot together */
         raft_index stored, last;   /* the last entry of data.mdb, and of the whole log */
     } start;

@@ -71,7 +71,7 @@ struct transport_handshake {
     /* HOST:PORT of the node's peer port, to dial back, and of its client port, both from its own configuration file. */
     char address[TRANSPORT_ADDRESS_BYTES_MAX];
     char client[TRANSPORT_ADDRESS_BYTES_MAX];
-    /* P8: set by the transport; the IPv6 or mapped IPv4 address of the peer port; zeros = all addresses */
+    /* Set by the transport; the IPv6 or mapped IPv4 address of the peer port; zeros = all addresses */
     uint8_t listen_host[16];
     char commit[16]; /* U13: of the node's build */
 };
@@ -233,8 +233,8 @@ struct transport_owner {
     /* A connection with this peer has opened, in either direction, and has not carried a message yet. May be NULL. */
     void (*connected)(void *context, unsigned peer);
 
-    /* Whether waking this peer, the member `id`, can be deferred if the members in `others` are woken immediately
-     * (S9). May be NULL: no peer is deferred. */
+    /* Whether waking this peer, the member `id`, can be deferred if the members in `others` are woken immediately.
+     * May be NULL: no peer is deferred. */
     bool (*can_spare)(void *context, unsigned peer, raft_member id, const raft_member *others, uint32_t count);
 
     /* Whether the node may be a copy of a member, whose local socket name it must not take (I6). May be NULL: no. */

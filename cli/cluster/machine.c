@@ -317,7 +317,7 @@ static int action_find_version(struct action *a, const char *prefix)
                     "%.64s is not a file, and %s has no such version", prefix, a->node->node);
 }
 
-/* Report how the upgrade treats the map before anything changes (MS7). A new version string without convert() may be
+/* Report how the upgrade treats the map before anything changes. A new version string without convert() may be
  * a mistake that corrupts data, so an interactive user must confirm. Scripts are never prompted. */
 static int action_announce_map(struct action *a)
 {
@@ -363,7 +363,7 @@ static uint32_t members_newest_level(const Lockstep__V1__DescribeMachineResponse
     return level;
 }
 
-/* The leader examines an upgrade, and a leader of an older release would omit that without a word (U16). */
+/* The leader examines an upgrade, and a leader of an older release would omit that without a word. */
 static void action_announce_old_members(const struct action *a)
 {
     enum { EXAMINING_LEVEL_MIN = 500 };

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* status.h - fetches and prints a node's cluster overview. The node evaluates cluster health; commands only display
- * the result (O2). Thread: main. */
+ * the result. Thread: main. */
 #ifndef LOCKSTEP_CLI_CLUSTER_STATUS_H
 #define LOCKSTEP_CLI_CLUSTER_STATUS_H
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* explain.c - `lockstep explain`: what a problem, an error or an exit code means, and what to do. The texts of the
- * problems are in the node's table (O3). */
+ * problems are in the node's table. */
 #include "cli/common/explain.h"
 
 #include <assert.h>

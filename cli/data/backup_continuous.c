@@ -577,7 +577,7 @@ int backup_create_of_shards(const struct cli *cli, const char *directory)
     if (code == EXIT_OK && backup.final == 0 && (!backup.has_point || backup.source != SOURCE_SHARDS))
         code = cli_fail(cli, EXIT_FAILED, cli->command->name, "run the command again", "no restore point was made");
 
-    /* One more copy reports to the members that a restorable backup now exists (BK5). */
+    /* One more copy reports to the members that a restorable backup now exists. */
     if (code == EXIT_OK && backup.final == 0) (void)followers_copy_logs();
     code = followers_end(code);
 

@@ -33,7 +33,7 @@ enum {
 
 /* --- the source --- */
 
-/* Unlike backup_fetch_create(), this does not tell the cluster that it has a backup (BK5). */
+/* Unlike backup_fetch_create(), this does not tell the cluster that it has a backup. */
 static int source_fetch_into(struct backup_link *link, FILE *file, char why[BACKUP_WHY_BYTES])
 {
     static struct backup_summary summary; /* large */

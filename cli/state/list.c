@@ -130,7 +130,7 @@ static struct slice list_flag(const struct cli *cli, int flag)
     return cli->values[flag] != NULL ? slice_of(cli->values[flag]) : (struct slice){NULL, 0};
 }
 
-/* Print the matching entities. Each page carries the cursor for the next page (Y18). */
+/* Print the matching entities. Each page carries the cursor for the next page. */
 static int list_entities(struct entity_client *entities)
 {
     const struct cli *cli = entities->cli;

@@ -7,7 +7,7 @@
  * waits for output or signals, advances all tasks, and takes new jobs for the free slots. Calls to the cluster block.
  *
  * The worker survives cluster outages. It resends an answer until the cluster accepts it, which is safe because only
- * the first answer counts (Y17). An idle worker only sends queries, so the log does not grow.
+ * the first answer counts (BG2). An idle worker only sends queries, so the log does not grow.
  *
  * A successful program is never reported as failed, because the job would run again. Output that is invalid, or that
  * the cluster rejects, is reported as a dead letter instead. */
@@ -67,7 +67,7 @@ struct task {
 /* What --drain knows about work that is not a job yet. */
 struct activity {
     bool is_idle;       /* no message is undelivered, and no bucket is moving */
-    uint64_t changes;   /* grows whenever a message or a job reaches or leaves a shard (Y27) */
+    uint64_t changes;   /* grows whenever a message or a job reaches or leaves a shard */
     uint64_t placement; /* a hash of how many buckets each shard serves */
 };
 
@@ -114,7 +114,7 @@ static bool work_check_result(struct work *work)
         return false;
     }
 
-    /* Retrying cannot fix a missing permission (K2), so stop taking jobs. */
+    /* Retrying cannot fix a missing permission, so stop taking jobs. */
     if (result->error == LOCKSTEP_EDENIED) {
         if (!work->is_denied) work_give_up(work, cli_fail_result(work->cli, "work", result));
         work->is_denied = true;

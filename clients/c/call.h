@@ -36,7 +36,7 @@ struct method_request {
     const char *idempotency_key; /* NULL = none; at most 128 bytes */
     bool key_is_brief;           /* the key may be forgotten after a minute */
     bool leaves_reply;           /* a pending answer is the result */
-    /* While a node is working on the request, the deadline is extended up to this limit (C11). 0 = never. */
+    /* While a node is working on the request, the deadline is extended up to this limit. 0 = never. */
     uint32_t deadline_ms_max;
 };
 
@@ -68,7 +68,7 @@ void client_accept_tls_1_2(struct lockstep_client *client);
  * without TLS, the user is the owner of the node's TCP port. */
 void client_prefer_own_sockets(struct lockstep_client *client, uid_t user);
 
-/* Follow changes of membership (C16). Commands, queries, streams and watches imply this. Other calls do not, because
+/* Follow changes of membership. Commands, queries, streams and watches imply this. Other calls do not, because
  * they may be meant for one node. */
 void client_follow_members(struct lockstep_client *client);
 

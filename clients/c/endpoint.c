@@ -7,14 +7,14 @@
  *
  * A dial resolves the host name, connects, and waits for the *greeting*, which is the server's first HTTP/2 SETTINGS
  * frame. No call starts before the greeting. A port that belongs to another program, or a node that rejects our
- * certificate, therefore fails while every command is still certainly not appended (K1). If a dial is slow, the next
+ * certificate, therefore fails while every command is still certainly not appended. If a dial is slow, the next
  * endpoint is dialled as well, and the first one that is ready gets the calls.
  *
- * A server *owes* one answer for each request in flight, and is pinged while it stays silent (C11). After a second
+ * A server *owes* one answer for each request in flight, and is pinged while it stays silent. After a second
  * without a sign of life, its connection is *quiet*, and new calls prefer any other endpoint. Requests that are safe
  * to retry are sent elsewhere, and the rest wait for their deadlines.
  *
- * Nothing here blocks on the network: a separate thread looks up names (resolve.h). Labels such as K1 refer to
+ * Nothing here blocks on the network: a separate thread looks up names (resolve.h). Labels such as C15 refer to
  * clients/c/README.md. Thread: the owner's. Owns: sockets, gRPC codecs, send buffers. */
 #include <assert.h>
 #include <errno.h>
@@ -132,7 +132,7 @@ static void endpoint_read_referral(struct endpoint *endpoint, const struct grpc_
     if (referrer[0] != 0) (void)endpoint_learn(endpoint->client, leader, strtoull(referrer, NULL, 16));
 }
 
-/* --- pings, which distinguish a slow node from a dead one (C11) --- */
+/* --- pings, which distinguish a slow node from a dead one --- */
 
 /* Record the outcome of a ping. A success restarts the measurement of silence, so a node that is busy with a slow
  * request is not abandoned. */
@@ -304,7 +304,7 @@ static void endpoint_start_handshake(struct endpoint *endpoint, uint64_t now_ns)
         rc = grpc_client_open(&endpoint->client->pool, &limits, &codec_ops, endpoint, endpoint->address,
                               &endpoint->codec);
 
-    /* Pick up renewed certificates. If the files are only half replaced, the previous context stays in use (K3). */
+    /* Pick up renewed certificates. If the files are only half replaced, the previous context stays in use. */
     struct client_identity *identity = &endpoint->client->identity;
     (void)client_identity_read(identity);
 
@@ -651,7 +651,7 @@ int endpoint_all_failed_error(const struct lockstep_client *client)
 }
 
 /* The timeout of a dial. An overloaded node queues new connections, and each new dial starts at the end of that
- * queue, so the handshake timeout doubles whenever it expires (C4). */
+ * queue, so the handshake timeout doubles whenever it expires. */
 static uint64_t endpoint_dial_ns(const struct endpoint *endpoint)
 {
     uint32_t doublings = endpoint->state == ENDPOINT_GREETING ? endpoint->late_greetings : 0;
@@ -660,7 +660,7 @@ static uint64_t endpoint_dial_ns(const struct endpoint *endpoint)
 }
 
 /* Return the length of the next step of a dial's timeout. Each iteration counts at most one step, so a process that
- * was suspended for a minute does not time out a dial that has succeeded in the meantime (C4). */
+ * was suspended for a minute does not time out a dial that has succeeded in the meantime. */
 static uint64_t endpoint_dial_step_ns(const struct endpoint *endpoint)
 {
     return MIN(endpoint_dial_ns(endpoint) - endpoint->waited_ns, CLIENT_DIAL_NEXT_MS * CLIENT_MS_NS);

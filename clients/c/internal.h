@@ -53,10 +53,10 @@ enum {
     CLIENT_FORWARD_LATE_GREETINGS = 3, /* or after this many late greetings, which take as long as six timeouts */
     CLIENT_FORWARD_RECHECK_MS = 2000,  /* how often to ask that follower for a leader that can be reached */
     CLIENT_REDIRECTS_AT_ONCE = 2, /* redirects followed without a pause; more redirects mean that the nodes disagree */
-    CLIENT_MEMBERS_MS = 1000,     /* between requests for the list of members (C16) */
-    CLIENT_SEARCH_MS = 200, /* silence before the search for a new leader; by default no election ends sooner (C8) */
+    CLIENT_MEMBERS_MS = 1000,     /* between requests for the list of members */
+    CLIENT_SEARCH_MS = 200, /* silence before the search for a new leader; by default no election ends sooner */
     CLIENT_QUIET_MS = 1000, /* a connection that owes answers and is silent for so long is avoided */
-    CLIENT_PINGS_PER_QUIET = 3, /* how often such a connection is pinged in that time (C11) */
+    CLIENT_PINGS_PER_QUIET = 3, /* how often such a connection is pinged in that time */
     /* how many commands of a session may run at the same time, even if the cluster allows more */
     CLIENT_WINDOW_MAX = 1024,
     /* The duration of one long poll for a deferred reply. It is bounded so that a hung node is noticed (C7). */
@@ -83,7 +83,7 @@ enum endpoint_state {
 
 enum locate_state { LOCATE_NONE, LOCATE_WANTED, LOCATE_SENT };
 
-/* The last Ping call of an endpoint (C11). */
+/* The last Ping call of an endpoint. */
 struct endpoint_ping {
     bool is_running;
     uint64_t sent_ns;
@@ -170,7 +170,7 @@ struct operation {
     const char *path; /* of a method outside proto/rpc.h; NULL = the path of `rpc` */
     bool raw;         /* the result's reply is the encoded response */
     bool internal;    /* the library needs it for work that it has accepted, so the limits for new work do not apply */
-    bool is_for_leader; /* the request moves when the search finds a new leader (C8) */
+    bool is_for_leader; /* the request moves when the search finds a new leader */
 
     enum operation_state state;
     uint64_t started_ns, deadline_ns;
@@ -331,7 +331,7 @@ struct lockstep_client {
     bool polling; /* to assert that no callback calls lockstep_client_poll() */
     bool closing; /* accepts no new operations */
     bool fresh;   /* an operation was queued, or a connection began to drain, since the last iteration */
-    bool has_met; /* a connection has been established at least once (C4) */
+    bool has_met; /* a connection has been established at least once */
     bool told;    /* a callback ran during this poll: return soon, because the application may have its answer now */
     uint32_t dial_ms, quiet_ms; /* CLIENT_DIAL_MS and CLIENT_QUIET_MS; tests on slow hosts use longer times */
 
@@ -501,7 +501,7 @@ void endpoint_presume_leader(struct endpoint *leader);
 void search_step(struct lockstep_client *client, uint64_t now_ns);
 uint64_t search_deadline_ns(const struct lockstep_client *client);
 
-/* Ask for the members, if that is due (C16). */
+/* Ask for the members, if that is due. */
 void client_members_step(struct lockstep_client *client, uint64_t now_ns);
 /* Add the members in a response to Locate to the endpoints. */
 void client_members_learn(struct lockstep_client *client, const struct lockstep_status *status);
@@ -538,7 +538,7 @@ int due_heap_grow(struct lockstep_client *client); /* Errors  ENOMEM */
 int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
                     bool internal, struct operation **ret);
 
-/* Ask any node for its ids, its role, the leader and the members' addresses. Needs no permission to monitor (K4). */
+/* Ask any node for its ids, its role, the leader and the members' addresses. Needs no permission to monitor. */
 int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
                      void *context, struct operation **ret);
 
@@ -559,7 +559,7 @@ void operations_reroute(struct lockstep_client *root);
 /* Handle the ends of pauses and deadlines. */
 void operation_step(struct lockstep_client *client, uint64_t now_ns);
 
-/* Wake the requests that need the leader, and resend those that wait at other endpoints if that is safe (C8). */
+/* Wake the requests that need the leader, and resend those that wait at other endpoints if that is safe. */
 void operation_leader_found(const struct endpoint *leader, uint64_t now_ns);
 
 /* Number the waiting proposals, as far as the session's window allows. */
@@ -594,7 +594,7 @@ void session_seq_ended(struct client_session *session, uint64_t id, uint64_t seq
 void stream_step(struct lockstep_stream *stream, uint64_t now_ns);
 uint64_t stream_deadline_ns(const struct lockstep_stream *stream);
 
-/* Move the stream to this leader, unless that would leave the outcome of a message unknown (C8). */
+/* Move the stream to this leader, unless that would leave the outcome of a message unknown. */
 void stream_leader_found(struct lockstep_stream *stream, const struct endpoint *leader);
 
 struct routed_stream *routed_open(struct lockstep_stream *stream); /* NULL = out of memory */

@@ -2,7 +2,7 @@
 /* members.c - follows changes of membership.
  *
  * A client can outlive all nodes that its application has listed. While it gets answers, it therefore asks for the
- * current members once per second (C16).
+ * current members once per second.
  *
  * Thread: the owner's. Owns: client->members_ns, and each endpoint's lists_members. */
 #include "clients/c/internal.h"

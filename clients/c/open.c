@@ -101,7 +101,7 @@ static int client_open_one(struct lockstep_client *root, const struct lockstep_c
     client->root = root;
     client->epoll_fd = -1;
 
-    /* One unresponsive endpoint may use only a fraction of the deadline, which leaves time for the others (C4). */
+    /* One unresponsive endpoint may use only a fraction of the deadline, which leaves time for the others. */
     client->dial_ms = MIN(MAX(o->deadline_ms / 12, CLIENT_DIAL_MS), CLIENT_DIAL_MS_MAX);
     client->quiet_ms = CLIENT_QUIET_MS;
     TAILQ_INIT(&client->waiting);

@@ -604,7 +604,7 @@ static void end_unreachable(struct lockstep_client *client)
     if (TAILQ_EMPTY(&client->waiting) || endpoint_any_connected_or_dialling(client)) return;
 
     /* A client that has reached a node before has the right addresses, so it retries until the deadline, unless
-     * another shard can be asked (C4). */
+     * another shard can be asked. */
     const int error = endpoint_all_failed_error(client);
     const bool has_shards = client->root != NULL || (client->routes != NULL && client->routes->map.last > 1);
     if (client->has_met && !has_shards && error == LOCKSTEP_EUNREACHABLE) return;
@@ -705,7 +705,7 @@ static void attempt_check_silence(struct operation *operation, uint64_t now_ns)
     attempt_failed(operation, &failed, false);
 }
 
-/* Postpone an expired deadline if the caller allows that and a node is still working on the request (C11). */
+/* Postpone an expired deadline if the caller allows that and a node is still working on the request. */
 static void operation_extend_deadline(struct operation *operation, uint64_t now_ns)
 {
     if (now_ns < operation->deadline_ns || now_ns >= operation->deadline_ns_max) return;

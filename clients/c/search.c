@@ -4,15 +4,14 @@
  * The *presumed leader* is the endpoint to which this client sends the requests that need a leader. If that node
  * freezes or loses power, its connection stays open, and the requests would wait for a timeout although the cluster
  * has long elected a successor. Silence alone does not distinguish a frozen leader from a slow one, so the client
- * asks the other endpoints with the Locate RPC. Requests move only when another member says that it leads (C8 in
- * clients/c/README.md).
+ * asks the other endpoints with the Locate RPC. Requests move only when another member says that it leads.
  *
  * The search asks one endpoint at a time, and pauses for an eighth of the silence so far, so a long outage causes
  * little traffic. An endpoint has at most one Locate call. That call does not count in endpoint->owed, because no
  * request of the application waits for it.
  *
  * If the leader is unreachable, a follower forwards the requests and sends no more redirects. The client then asks
- * that follower periodically, so that it returns to the leader when that becomes possible (C12).
+ * that follower periodically, so that it returns to the leader when that becomes possible.
  *
  * Thread: the owner's. Owns: client->search, and each endpoint's Locate call. */
 #include <string.h>

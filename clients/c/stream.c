@@ -110,7 +110,7 @@ static void fail_message(struct lockstep_stream *stream, int error, enum lockste
 }
 
 /* The call was lost: go back to SEEKING. Without a session, all unanswered messages end; in a session, only the
- * messages that are past their deadline. A missing permission is final, and ends all messages (K2). */
+ * messages that are past their deadline. A missing permission is final, and ends all messages. */
 static void stream_lose_call(struct lockstep_stream *stream, int error, enum lockstep_fate fate, const char *text,
                              bool immediately)
 {
@@ -292,7 +292,7 @@ void stream_leader_found(struct lockstep_stream *stream, const struct endpoint *
     stream_lose_call(stream, LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, "nothing was heard, and another node leads", true);
 }
 
-/* Leave a connection that received GOAWAY once all answers are in. The endpoint cannot reconnect before that (K3). */
+/* Leave a connection that received GOAWAY once all answers are in. The endpoint cannot reconnect before that. */
 static void stream_leave_draining(struct lockstep_stream *stream)
 {
     if (stream->state != STREAM_OPEN || !stream->at->draining || stream->sent_count > 0) return;

@@ -168,7 +168,7 @@ static void watch_pause(struct lockstep_watch *watch, int error, const char *tex
     bool has_tried_all = watch->failures > watch->client->endpoint_count;
     watch->due_ns = now_ns + (has_tried_all ? CLIENT_RETRY_MS_MAX : CLIENT_RETRY_MS_MIN) * CLIENT_MS_NS;
 
-    /* Retrying cannot fix a certificate or a missing permission (K1, K2). */
+    /* Retrying cannot fix a certificate or a missing permission. */
     bool is_final = error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED;
 
     /* A shard with no reachable member may have been removed, which only a new map can tell. */
@@ -479,7 +479,7 @@ static void watch_seek(struct lockstep_watch *watch)
 void watches_step(struct lockstep_client *client, uint64_t now_ns)
 {
     for (struct lockstep_watch *watch = client->watches; watch != NULL; watch = watch->next) {
-        /* After GOAWAY, a watch would keep the old connection open forever (K3). */
+        /* After GOAWAY, a watch would keep the old connection open forever. */
         if (watch->call != NULL && watch->at->draining)
             watch_move(watch, LOCKSTEP_EUNAVAILABLE, "the node ends this connection");
 

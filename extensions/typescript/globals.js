@@ -3,7 +3,7 @@
 // that packages without I/O expect.
 export const host = globalThis.lockstep;
 
-// TS6: the engine has no locale data. QuickJS's own methods would ignore the locale, the options and the time zone.
+// The engine has no locale data. QuickJS's own methods would ignore the locale, the options and the time zone.
 const NO_LOCALES = 'a state machine has no locale data; format in the client, and use moment-timezone for time zones';
 const unsupported = (name, advice) => new TypeError(`${name} is not supported: ${advice}`);
 const defineMethod = (type, name, value) =>

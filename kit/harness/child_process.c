@@ -30,7 +30,7 @@
 #include "statemachine/runner/elf_file.h"
 #include "statemachine/runner/step.h"
 
-#define CALL_TIMEOUT_NS_DEFAULT LOCKSTEP_SECONDS(5)  /* a longer call makes a node unready (X9) */
+#define CALL_TIMEOUT_NS_DEFAULT LOCKSTEP_SECONDS(5)  /* a longer call makes a node unready */
 #define CALL_TIMEOUT_NS_START   LOCKSTEP_SECONDS(10) /* added while the state machine starts */
 enum { CHILD_QUEUE_BYTES = 16 << 20, CHILD_TAIL_BYTES = 2, CHILD_POLL_MS = 20 };
 
@@ -210,7 +210,7 @@ static void child_process_take_chunk(struct child_process *child, const struct r
     kit_append(&child->responses, (struct slice){chunk.responses.at, chunk.responses.count});
     if (reply->is_partial) return;
 
-    /* A response that comes in parts is delivered whole or not at all (SV22). */
+    /* A response that comes in parts is delivered whole or not at all. */
     if (chunk.status != 0 && child->rest_bytes > 0) buffer_clear(&child->responses);
     child->rest_bytes = chunk.rest_bytes;
     if (chunk.rest_bytes > 0) {
@@ -627,7 +627,7 @@ static bool child_process_query_once(struct child_process *child, enum pb_kind k
     mailbox_publish(&child->channel.queries, RECORD_QUERY, bytes);
     child->awaits_step = kind == KIND_CALL;
 
-    /* An empty entry makes the runner call hash() again (H3), which exposes a query that changes the state. A real
+    /* An empty entry makes the runner call hash() again, which exposes a query that changes the state. A real
      * log must not get additional entries. */
     if (child->page->orders.pause_position != 0) return child_process_work(child);
     return child_process_run(child, CHILD_WORK) && child_process_apply(child);
@@ -639,7 +639,7 @@ bool child_process_query(struct child_process *child, enum pb_kind kind, const c
     buffer_open(&next, ENTRY_BYTES_MAX);
     bool is_alive = child_process_query_once(child, kind, client, query);
 
-    /* A large response comes in parts. Ask for each part, as the API server would (SV22). */
+    /* A large response comes in parts. Ask for each part, as the API server would. */
     while (is_alive && child->rest_bytes > 0) {
         const struct step step = {.path = {query.data, strnlen(query.data, query.size)},
                                   .cursor = {buffer_bytes(&child->cursor), buffer_count(&child->cursor)},

@@ -192,7 +192,7 @@ struct child_process {
 
     bool awaits_step;        /* the next answer to a query is a chunk of a step */
     struct buffer responses; /* of that step */
-    uint32_t rest_bytes;     /* still missing from a response that comes in parts (SV22) */
+    uint32_t rest_bytes;     /* still missing from a response that comes in parts */
     struct buffer cursor;    /* for its next part */
 
     struct child_state state;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* debugger.c - see debugger.h. gdb reads the plugin from the child's private copy in memory (M7).
+/* debugger.c - see debugger.h. gdb reads the plugin from the child's private copy in memory.
  *
  * The state machine runs in a child process, so starting the kit itself under gdb shows nothing useful. Instead, the
  * kit starts gdb and attaches it to the right child. A test starts many children, and the caller selects one by its

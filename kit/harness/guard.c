@@ -288,7 +288,7 @@ static void guard_begin(struct lockstep_state *state, const char *function, bool
     guard_fill_stack();
 }
 
-/* Detect writes to the lent copies; the originals stay valid until the call ends (MS3). */
+/* Detect writes to the lent copies; the originals stay valid until the call ends. */
 static int guard_end(struct lockstep_state *state, int returned)
 {
     for (struct loan *loan = guard.loans; loan != NULL; loan = loan->older) {

@@ -454,7 +454,7 @@ int replay_start(struct replay *r)
     return rc;
 }
 
-/* Upgrade as a node does: the old version has reached its end, and streams a snapshot into the next version (U3). */
+/* Upgrade as a node does: the old version has reached its end, and streams a snapshot into the next version. */
 static int replay_upgrade(struct replay *r)
 {
     if (!child_process_freeze(r->child)) return replay_check(r, r->child);
@@ -464,7 +464,7 @@ static int replay_upgrade(struct replay *r)
     r->commands += old.status.commands;
     r->is_ending = false;
 
-    /* The next version shares the SSTables (DK13). */
+    /* The next version shares the SSTables. */
     int rc = replay_start_version(r, &ITEMS(struct replay_version, r->versions)[r->next_version - 1].is);
     if (rc == 0) replay_tables_offer(&r->tables, r->child);
     if (rc == 0 && child_process_write(&old, r->child)) (void)child_process_end_state(r->child);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* tables.h - the SSTables of a replay, in a temporary directory. The kit flushes and compacts as a node does, so a
- * replay needs no more memory than a node (DK12). Functions return the errors of storage/lsm/merge.h.
+ * replay needs no more memory than a node. Functions return the errors of storage/lsm/merge.h.
  * Thread: main. */
 #ifndef LOCKSTEP_KIT_REPLAY_TABLES_H
 #define LOCKSTEP_KIT_REPLAY_TABLES_H

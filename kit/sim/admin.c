@@ -165,8 +165,8 @@ static void admin_accept_state(const struct node *node)
     if (storage_path(path, node->options.data_directory, "hashes") == 0) (void)disk->unlink(disk->context, path);
 }
 
-/* After the faults, do for a member what the cluster cannot do: bring files that no member has (U5), and restart a node
- * that has given up snapshots (X8) or hangs in one (X9), or that differs and can get no state (D4, D8). */
+/* After the faults, do for a member what the cluster cannot do: bring files that no member has, and restart a node
+ * that has given up snapshots or hangs in one, or that differs and can get no state (D8). */
 static void admin_help_member(struct member *m)
 {
     struct world *world = m->world;

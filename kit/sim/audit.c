@@ -131,7 +131,7 @@ static void audit_entity(const struct audit *audit, const struct pb_entity *enti
     snprintf(line, sizeof line, "%.*s %" PRIu64 " %.*s", SLICE_WHOLE(entity->address), entity->timer_ns,
              SLICE_WHOLE(entity->record));
 
-    /* Skipped ticks excuse some deviations (Y12). After one skip, a tick runs a single timer. After two, a timer may
+    /* Skipped ticks excuse some deviations (BG1). After one skip, a tick runs a single timer. After two, a timer may
      * be turned off, and a client may resend its dead letter at any time. */
     uint64_t skipped = m->world->counts[COUNT_TICKS_AFTER_SKIP];
     int64_t due_ns = entity->stopped ? 0 : (int64_t)entity->timer_ns;
@@ -355,7 +355,7 @@ void audit_answered(struct audit *audit, int32_t code, const void *bytes, size_t
 }
 
 /* Return how many bytes this command may add above the quota by keeping replies. Kept replies have an allowance of
- * an eighth of the quota, so the result is 0 once their number proves that the allowance is used up (Y33). */
+ * an eighth of the quota, so the result is 0 once their number proves that the allowance is used up. */
 static int64_t audit_kept_growth(const struct pb_usage *before, const struct pb_usage *after)
 {
     enum { KEPT_BYTES_MIN = 48, KEPT_BYTES_MAX = 256 };
@@ -363,7 +363,7 @@ static int64_t audit_kept_growth(const struct pb_usage *before, const struct pb_
     return ((int64_t)after->kept_replies - (int64_t)before->kept_replies) * KEPT_BYTES_MAX;
 }
 
-/* During a backfill, an entity that changes also gets its new layout and index entries, whatever the quota (Y26). */
+/* During a backfill, an entity that changes also gets its new layout and index entries, whatever the quota. */
 static int64_t audit_migrated_growth(const struct audit_command *command)
 {
     enum { MIGRATED_BYTES_MAX = 256 };
@@ -418,7 +418,7 @@ static void audit_count(const struct audit *audit, const struct pb_usage *after)
 
 static void audit_end_for_accounts(struct audit *audit, const struct pb_usage *after)
 {
-    /* With more turns and fewer waiting messages than this, a tick has the budget for all its work (Y12). */
+    /* With more turns and fewer waiting messages than this, a tick has the budget for all its work (BG1). */
     enum { AMPLE = 1000 };
     const struct audit_command *c = &audit->command;
 

@@ -41,7 +41,7 @@ struct audit {
     struct lockstep_command marked;
 };
 
-/* Whether a backfill of this type, or with NULL of any, is unfinished (DK18). */
+/* Whether a backfill of this type, or with NULL of any, is unfinished. */
 bool audit_has_backfill(const struct audit *audit, const char *type);
 
 /* The state machine gets this command next. Returns the money that the command deletes at an operator's request. A

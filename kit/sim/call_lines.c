@@ -106,7 +106,7 @@ void call_line_write(const struct call_line *call, bool is_query, struct buffer 
         return;
     }
 
-    /* A command is the path, a NUL, and the request (SV2). */
+    /* A command is the path, a NUL, and the request. */
     lk_assert(buffer_append(to, call->path, step.path.count + 1));
     if (call->request_bytes > 0) lk_assert(buffer_append(to, call->request, call->request_bytes));
 }

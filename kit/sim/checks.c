@@ -1051,7 +1051,7 @@ static void check_tick(struct world *world, const struct lockstep_command *tick)
                            (unsigned long long)tick->position);
 }
 
-/* Whether this is a very late copy of a message whose idempotency key the entities may have forgotten (Y33). */
+/* Whether this is a very late copy of a message whose idempotency key the entities may have forgotten. */
 static bool key_may_be_forgotten(const struct world *world, const struct lockstep_command *command,
                                  uint64_t payload_hash)
 {

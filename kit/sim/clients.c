@@ -209,7 +209,7 @@ static void client_attempt(struct world *world, struct client *client)
 }
 
 /* Give the operation a new idempotency key, if one is available. A full key table evicts keys, and a retry could
- * then be applied twice. So either stay within the table's size, or do not retry (SV11). */
+ * then be applied twice. So either stay within the table's size, or do not retry (E11). */
 static void operation_take_key(struct world *world, struct operation *operation)
 {
     uint64_t *count = &world->counts[COUNT_KEYS];
@@ -223,7 +223,7 @@ static void operation_take_key(struct world *world, struct operation *operation)
     operation->is_repeated = !world->plan.evicts_keys;
 }
 
-/* Make the operation a call of the witness's service, if the command then still fits (SV2). */
+/* Make the operation a call of the witness's service, if the command then still fits. */
 static void operation_make_call(struct world *world, struct operation *operation)
 {
     struct workload_operation *what = &operation->what;
@@ -242,7 +242,7 @@ static void operation_make_call(struct world *world, struct operation *operation
     operation->kind = COMMAND_CALL;
 }
 
-/* Half of the transfers, and a few other commands, have an idempotency key (Y34). */
+/* Half of the transfers, and a few other commands, have an idempotency key. */
 static bool operation_wants_key(struct world *world, const struct workload_operation *what)
 {
     return workload_has_transfers(world->workload) && !what->query && !what->is_of_operator &&

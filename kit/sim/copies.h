@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* copies.h - a copy of the state machine's shared object for each simulated process.
  * A process loads a shared object only once, so replicas would share a state machine's static variables. Here each
- * replica maps its own copy of the file (M7). A start resets the copy's writable memory to its contents at load
+ * replica maps its own copy of the file. A start resets the copy's writable memory to its contents at load
  * time, as a new process would find it.
  *
  * libprotobuf aborts if a process registers the same message twice. A file that needs that library is therefore

@@ -173,7 +173,7 @@ bool defects_stop_everybody(const struct world *world, log_position position)
     return position == world->ticks.crashed;
 }
 
-/* Whether a member without this defect can give a state that contains the command (D3). */
+/* Whether a member without this defect can give a state that contains the command. */
 static bool defect_has_donor(const struct world *world, const struct defect *d)
 {
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)

@@ -5,7 +5,7 @@
 #include "kit/sim/world.h"
 
 /* A checkpoint, the reports that make a majority, and the report that passes it on take a second each. The bound is
- * shorter than the wait for a reset of the reply hash, which must not be needed (D6). */
+ * shorter than the wait for a reset of the reply hash, which must not be needed. */
 #define OUTVOTED_NS (7 * SIM_S)
 
 /* Choose the follower whose state will be corrupted. Returns NULL if a member is down or has no state hash, or if

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* health.c - compares the cluster health that the nodes report (O2) with the real condition of the cluster, and
+/* health.c - compares the cluster health that the nodes report with the real condition of the cluster, and
  * removes voters to test the reported fault tolerance (A22, A23).
  *
  * Each node reports `may_fail`, the number of voters that the cluster can still lose. Operators rely on that number
@@ -14,7 +14,7 @@ static bool problem_may_last(const struct world *world, const struct overview_pr
 {
     switch (problem->code) {
     case PROBLEM_ADDRESS_DIFFERS: /* members.c moves members, and corrects their files only later */
-    case PROBLEM_CALLS_FAULTING:  /* for a minute after the last fault (O14) */
+    case PROBLEM_CALLS_FAULTING:  /* for a minute after the last fault */
     case PROBLEM_DISK_CORRUPT:
     case PROBLEM_MACHINE_DEGRADED:
     case PROBLEM_CLOCK_SKEW:

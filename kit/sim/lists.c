@@ -90,7 +90,7 @@ static void comparison_run(struct comparison *c, const char *type, const char *p
     comparison_sort(c, type, phase, by);
     comparison_bound(c);
 
-    /* A new index may be rejected until the backfill ends, but may never give a partial answer (DK19). */
+    /* A new index may be rejected until the backfill ends, but may never give a partial answer (BG6). */
     int32_t code = 0;
     snprintf(query, sizeof query, ".list %s {%s}", type, c->arguments);
     if (audit_has_backfill(c->audit, type)) (void)audit_query(c->audit, query, &code);

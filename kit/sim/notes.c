@@ -113,7 +113,7 @@ static uint64_t notes_match_jobs(struct notes *jobs, bool failed)
 }
 
 /* Whether a timer has a valid reason for being a dead letter: its handler rejects or crashes on purpose. An innocent
- * timer may be blamed only if the witness has injected a failure into a tick (Y12). */
+ * timer may be blamed only if the witness has injected a failure into a tick (BG1). */
 static bool notes_excuse_timer(const struct world *world, const struct pb_kept_message *timer)
 {
     if (timer->code != LOCKSTEP_FAULTED)
@@ -198,7 +198,7 @@ void notes_end(struct audit *audit, const struct pb_usage *after)
         world_violated(world, "A33: a command on n%u is rejected with the code %d, and has had an effect",
                        audit->m->i + 1, c->code);
 
-    /* After a skipped tick, a tick does a single piece of work (Y12). */
+    /* After a skipped tick, a tick does a single piece of work (BG1). */
     if (c->kind == AUDIT_TICK && world->counts[COUNT_TICKS_AFTER_SKIP] == 0) audit->tick_ns = c->time_ns;
 
     if (!c->is_first) return;

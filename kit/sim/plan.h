@@ -83,7 +83,7 @@ struct sim_plan {
     uint64_t snapshot_work_ns;              /* 0 = the time of applying causes no snapshot */
     uint64_t command_ns;                    /* how long the state machine needs for a command */
     bool writes_wrong_snapshots;            /* which verification must reject (N5) */
-    unsigned spools;                        /* bit v: version v has no snapshot_begin() (N6) */
+    unsigned spools;                        /* bit v: version v has no snapshot_begin() */
     uint64_t snapshot_age_ns;               /* 0 = by bytes alone */
     uint64_t snapshot_look_ns;              /* between two checks of the newest snapshot */
     uint32_t chunk_bytes;

@@ -53,7 +53,7 @@ static bool log_is_on_time(const struct world *world)
     return true;
 }
 
-/* Whether a state machine is still waiting for a tick that must come before the phase ends (L8, M9). */
+/* Whether a state machine is still waiting for a tick that must come before the phase ends (L8). */
 static bool timers_wait(const struct world *world)
 {
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
@@ -224,7 +224,7 @@ static void run_release(struct world *world)
 {
     run_enter_phase(world, "release", 8);
 
-    /* A call that has hung since the faults fails a dry run, until the node or the operator has ended it (X9). */
+    /* A call that has hung since the faults fails a dry run, until the node or the operator has ended it. */
     const uint64_t end_ns = world->now_ns + run_progress_bound_ns(world);
     for (unsigned i = 0; i < world->plan.nodes; i++)
         while (sim_processes_hang(&world->members[i].host) && world_step(world, end_ns)) continue;
@@ -289,7 +289,7 @@ static void run_idle(struct world *world)
 /* Lift all limits, and check that all postponed work completes and that every waiting client gets its result. */
 static void run_drain(struct world *world)
 {
-    /* Each attempt runs a second of ticks. After a skip, 4,096 ticks may deliver only one message each (Y12). */
+    /* Each attempt runs a second of ticks. After a skip, 4,096 ticks may deliver only one message each (BG1). */
     enum { ATTEMPTS = 1000 };
 
     run_enter_phase(world, "drain", 9);

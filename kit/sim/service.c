@@ -21,7 +21,7 @@ static const char descriptors[] = "\12\117\12\11sim.proto\22\3sim\42\3\12\1M\62\
                                   "\22\32\12\6Follow\22\6.sim.M\32\6.sim.M\60\1";
 
 /* Odd versions use rows 1 and 2, and even versions rows 0 and 1. The method numbers then change in an upgrade, which
- * exposes a node that identifies a method by its number instead of its path (SV2). */
+ * exposes a node that identifies a method by its number instead of its path. */
 static const struct lockstep_method methods[] = {{.path = SIM_APPLY_PATH, .kind = LOCKSTEP_METHOD_COMMAND},
                                                  {.path = FOLLOW_PATH, .kind = LOCKSTEP_METHOD_QUERY},
                                                  {.path = SIM_APPLY_PATH, .kind = LOCKSTEP_METHOD_COMMAND}};
@@ -52,7 +52,7 @@ void service_follow(const struct member *m, struct sight now, struct lockstep_ca
     if (m->world->faults_on && random_chance(r, 1, 16)) {
         for (unsigned i = 0; i < SIGHTS_A_WRITE; i++) copies[i] = now;
 
-        /* Occasionally write enough to make a large step (SV21). */
+        /* Occasionally write enough to make a large step. */
         const uint64_t writes_min = random_chance(r, 1, 8) ? STEP_LARGE_BYTES / sizeof copies : 0;
         for (uint64_t i = writes_min + random_below(r, LARGE_WRITES_MAX); i > 0; i--)
             call->write(call, copies, sizeof copies);
@@ -118,7 +118,7 @@ static void stream_check(struct world *world, const struct stream *stream, struc
             expected.lineage = witness_lineage(expected.lineage, position, machine_changes_version(world, position));
     if (now.lineage != expected.lineage) stream_violated(world, stream, "sees other commands than the log has");
 
-    /* The API server waits for the events after `passed` (SV7). */
+    /* The API server waits for the events after `passed`. */
     if (passed < now.position) stream_violated(world, stream, "waits for events that it has seen");
     for (log_position position = now.position + 1; position <= passed; position++)
         if (checks_events_of(world, position) != NULL) stream_violated(world, stream, "would miss a wake-up");
@@ -161,7 +161,7 @@ void streams_answered(struct world *world, uint64_t tag, const struct reply *ans
                 (uint64_t)(int64_t)answer->error, (uint64_t)chunk.status, answer->index, chunk.offset,
                 chunk.total_bytes);
 
-    /* A restarted state machine runs the step again, and the chunks then start over at offset 0 (SV9). */
+    /* A restarted state machine runs the step again, and the chunks then start over at offset 0 (H15). */
     if (answer->error == 0 && chunk.offset < buffer_count(&stream->responses)) world->counts[COUNT_REPEATED_STEPS]++;
     if (chunk.offset == 0) buffer_clear(&stream->responses);
     if (chunk.offset != buffer_count(&stream->responses) ||

@@ -260,7 +260,7 @@ static void slow_check_stability(struct world *world)
     }
 }
 
-/* Make all hosts and links fast, and let the nodes forget their earlier slowness (X15). Any delay is then due to the
+/* Make all hosts and links fast, and let the nodes forget their earlier slowness. Any delay is then due to the
  * fault that follows. */
 static void slow_hardware_make_fast(struct world *world)
 {

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* stale_copy.c - puts back an older copy of a member's data directory, or of one file (I1, I3).
+/* stale_copy.c - puts back an older copy of a member's data directory, or of one file (I1, J14).
  * The copy is made while the member runs. Later the process dies, and a node starts on the copy. That node gets no
  * iteration, and the usual checks do not see it. The copy must be rejected:
  *   one file    by the start, if another start has completed since the copy. A journal with a corrupt frame is
@@ -106,7 +106,7 @@ static void stale_copy_try_one_file(struct world *world, struct member *m, unsig
     trace_event(&world->trace, world->now_ns, m->i, TRACE_STALE_COPY, what, (uint64_t)(int64_t)rc);
 
     if (rc != LOCKSTEP_ECORRUPT && !excused)
-        world_violated(world, "I3: n%u starts with the file %s of an earlier start: error %d: %s", m->i + 1,
+        world_violated(world, "J14: n%u starts with the file %s of an earlier start: error %d: %s", m->i + 1,
                        files[what], rc, why);
     world->put_back++;
 }

@@ -186,7 +186,7 @@ static int digest_write(struct lockstep_writer *writer, const void *bytes, size_
     return digest->to != NULL ? digest->to->write(digest->to, bytes, count) : 0;
 }
 
-/* Only the runtimes promise equal bytes for equal states (Y23, MS5). */
+/* Only the runtimes promise equal bytes for equal states (MS5). */
 static bool witness_compares_snapshots(const struct witness *w)
 {
     return w->inner_table->runtime != NULL;
@@ -219,7 +219,7 @@ static void witness_compare_pairs(const struct witness *w)
         for (struct lockstep_range range = {0}; map->next(map, space, &range); count++)
             hash = trace_hash(trace_hash(hash, range.key.at, range.key.count), range.value.at, range.value.count);
         if (count != total || map->count(map, space, &(struct lockstep_range){0}) != total)
-            world_violated(w->m->world, "DK7: n%u's map counts other keys than it lists", w->m->i + 1);
+            world_violated(w->m->world, "n%u's map counts other keys than it lists", w->m->i + 1);
     }
 
     witness_compare(w, &w->state, "lists its pairs", 0, hash);
@@ -471,7 +471,7 @@ static int witness_apply(void *machine, struct lockstep_batch *batch, struct loc
     return witness_fail_command(w->failure, replies);
 }
 
-/* Forward the lookup of an idempotency key that the entities keep (Y34), and count the repetitions. */
+/* Forward the lookup of an idempotency key that the entities keep, and count the repetitions. */
 static int witness_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret)
 {
     const struct witness *w = witness_enter(machine);
@@ -642,7 +642,7 @@ static void witness_snapshot_end(void *machine, void *snapshot)
     (void)witness_inject_failure(w, CALL_SNAPSHOT);
 }
 
-/* snapshot_write() of a version without snapshot_begin() (N6). The real machine may have that function. */
+/* snapshot_write() of a version without snapshot_begin(). The real machine may have that function. */
 static int witness_snapshot_spool(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
     struct witness *w = witness_enter(machine);

@@ -106,7 +106,7 @@ struct member {
         log_position position;
         bool is_changed;
     } first_reply;
-    bool has_lacked_hash;   /* a state machine has run without hash() on this host (X8) */
+    bool has_lacked_hash;   /* a state machine has run without hash() on this host */
     bool lost_skip_promise; /* a process of this node has died while it held a skip promise */
     uint64_t starts;        /* counts the node's starts, and so identifies the current process */
 
@@ -599,7 +599,7 @@ void clients_judge(struct world *world);
 bool clients_idle(const struct world *world);
 
 /* transfers.c */
-#define SIM_KEPT_NS (60 * SIM_S) /* entities keep results and idempotency keys at least so long (Y33) */
+#define SIM_KEPT_NS (60 * SIM_S) /* entities keep results and idempotency keys at least so long */
 void transfers_close(struct world *world);
 void transfers_forget_from(struct world *world, log_position position); /* as checks_forget_from() */
 /* A client was told to send this query. Any client may do so, because all have the same name. */

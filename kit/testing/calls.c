@@ -116,7 +116,7 @@ void call_payload_write(const struct service_method *method, struct slice reques
         return;
     }
 
-    /* A command is the path, a NUL, and the request (SV2). */
+    /* A command is the path, a NUL, and the request. */
     kit_append(to, (struct slice){method->path, method->path_bytes + 1});
     kit_append(to, request);
 }

@@ -3,8 +3,8 @@
  * arrives at a random later time. The probe fails on a crash, a handler fault, or a broken invariant.
  *
  * The state machine becomes the only shard of an application, and puts every message between buckets into its outbox
- * instead of delivering locally (SH4). This file plays the relay. The real outbox therefore preserves the order
- * within a pair (Y7), and carries returned messages (Y8).
+ * instead of delivering locally. This file plays the relay. The real outbox therefore preserves the order
+ * within a pair, and carries returned messages.
  * Thread: main. */
 #include "base/bucket.h"
 #include "base/text.h"

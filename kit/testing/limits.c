@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* limits.c - reruns a test script against an entity state machine under tiny limits, and checks that every message
- * and job is accounted for (Y27 work-is-conserved). Thread: main.
+ * and job is accounted for. Thread: main.
  * Each command or tick gets a single turn, that is, one handler call, so messages wait while later lines run. Every
  * few lines the quota changes, a job of each queue loses its only attempt, and the runtime's lists are counted. */
 #include <inttypes.h>
@@ -127,7 +127,7 @@ static bool limits_check_lists(struct limits_run *run)
 }
 
 /* Choose a quota that is ample, barely sufficient, or less than half of the usage, because the runtime behaves
- * differently in each case (Y26). */
+ * differently in each case. */
 static bool limits_change_quota(struct limits_run *run, uint64_t draw)
 {
     uint64_t bytes = child_process_usage(&run->runner.child).bytes;

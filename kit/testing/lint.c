@@ -142,7 +142,7 @@ static void lint_add_symbol(struct lint *lint, enum hazard hazard, const char *s
     if (lint->allowed == NULL || !symbol_is_among(symbol, lint->allowed)) lint_add(lint, hazard, symbol);
 }
 
-/* A shared library can change while the plugin's SHA-256 stays the same (SV15). Language runtimes are not reported,
+/* A shared library can change while the plugin's SHA-256 stays the same. Language runtimes are not reported,
  * nor is the runtime of a sanitizer, which cannot be linked statically into a plugin. */
 static void lint_add_libraries(struct lint *lint, const struct version_file *file)
 {

@@ -285,7 +285,7 @@ static bool rerun_expect_state(struct rerun *r, size_t at, const struct child_st
                         child_state_format(texts[1], found, now_ns));
 }
 
-/* Each version may compute its hash differently, so hashes are compared only within a version (U3). */
+/* Each version may compute its hash differently, so hashes are compared only within a version. */
 static bool rerun_compare_state(struct rerun *r, size_t at)
 {
     return r->child.machine != r->recorded || rerun_expect_state(r, at, &r->interactions[at].state);
@@ -601,7 +601,7 @@ static bool rerun_list(struct rerun *r, size_t at, struct buffer *to, bool *has_
     return true;
 }
 
-/* Shuffle the messages, except between the same two entities (Y7). Another order gives jobs and dead letters other
+/* Shuffle the messages, except between the same two entities. Another order gives jobs and dead letters other
  * ids, which is not a mistake. So when the hash differs, compare only the entities. */
 static bool probe_order(struct rerun *r)
 {

@@ -254,7 +254,7 @@ static const struct rule_info *generate_choose_rule(struct generator *g, uint32_
 }
 
 /* Generate a line about an entity: usually a message, sometimes a worker's answer or a query. A message that is not
- * public can come only from a worker (Y35). */
+ * public can come only from a worker. */
 static void generate_message(struct generator *g)
 {
     uint32_t type = (uint32_t)random_below(g->random, g->machine->info.type_count), phase = 0;

@@ -475,8 +475,7 @@ static bool script_runner_deliver(struct script_runner *runner)
     return runner->child.pid != 0;
 }
 
-/* When the next tick is due. As in a cluster, a due time that is not after the last tick gets one tick per second
- * (M9). */
+/* When the next tick is due. As in a cluster, a due time that is not after the last tick gets one tick per second. */
 static uint64_t script_runner_due_ns(const struct script_runner *runner)
 {
     uint64_t due_ns = runner->child.state.due_ns;

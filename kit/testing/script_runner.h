@@ -66,7 +66,7 @@ struct script_runner {
 
     /* For the replay of a real log: bring a new process to the same position. NULL = start with an empty state. */
     bool (*restart)(struct script_runner *runner);
-    bool has_cycle; /* a command or a timer has caused too many messages (Y5) */
+    bool has_cycle; /* a command or a timer has caused too many messages */
 };
 #define HISTORY(runner)       ITEMS(struct interaction, (runner).history)
 #define HISTORY_COUNT(runner) ITEM_COUNT(struct interaction, (runner).history)

@@ -31,7 +31,7 @@ const struct pb_method *pb_method_of(uint32_t kind);
 const struct pb_method *pb_method_at(struct slice path);
 enum pb_kind pb_method_kind(const struct pb_method *method);
 
-/* The part of the state that a request touches, for routing and permission checks (Y29). */
+/* The part of the state that a request touches, for routing and permission checks (F18). */
 struct target {
     enum target_kind kind; /* TARGET_STATE also for a request that names no type or queue, or cannot be read */
     struct slice name;     /* of the type or the queue, which need not exist */

@@ -161,7 +161,7 @@ struct certificate_text certificate_date(int64_t time_s)
 int64_t certificate_warn_s(int64_t begins_s, int64_t expires_s)
 {
     /* Warn during the last sixth of the lifetime, and for at most 14 days. With a fixed period, short-lived
-     * certificates would cause a permanent warning (F9). */
+     * certificates would cause a permanent warning. */
     return expires_s - MIN(14 * CERTIFICATE_DAY_S, (expires_s - begins_s) / 6);
 }
 

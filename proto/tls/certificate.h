@@ -47,7 +47,7 @@ struct certificate_text certificate_title(const struct certificate *certificate)
 /* "2031-05-17 09:30:00 UTC" */
 struct certificate_text certificate_date(int64_t time_s);
 
-/* When to start warning about expiry: in the last sixth of the lifetime, and at most 14 days ahead (F9). Automatic
+/* When to start warning about expiry: in the last sixth of the lifetime, and at most 14 days ahead. Automatic
  * issuers renew with a half or a third of the lifetime left, and so trigger no warning. */
 int64_t certificate_warn_s(int64_t begins_s, int64_t expires_s);
 

@@ -5,7 +5,7 @@
  * each node and client a certificate_name, such as "DNS:n1.example.org". The map is the sorted table of these names.
  * Names must match exactly, including the prefix, and a certificate that matches two holders is rejected (TL7).
  *
- * Clients have no map. They check that the node's certificate contains the expected host or URI (K5). */
+ * Clients have no map. They check that the node's certificate contains the expected host or URI (C17). */
 #include <arpa/inet.h>
 #include <ctype.h>
 #include <string.h>
@@ -217,7 +217,7 @@ int x509_identify(const X509 *x509, const struct certificate_map *map, struct ce
     return 0;
 }
 
-/* --- verifying a node from a client (K5) --- */
+/* --- verifying a node from a client (C17) --- */
 
 struct uri_search {
     const char *uris;

@@ -230,7 +230,7 @@ static int tls_on_protocols(SSL *ssl, const uint8_t **ret, uint8_t *ret_bytes, c
     return SSL_TLSEXT_ERR_ALERT_FATAL;
 }
 
-/* Verify a node on the client side, where there is no map (K5). Unless both certificates name the cluster, only the
+/* Verify a node on the client side, where there is no map (C17). Unless both certificates name the cluster, only the
  * host or a configured URI distinguishes the intended node from another service with the same CA. */
 static int tls_server_check(struct tls *tls, X509 *x509)
 {

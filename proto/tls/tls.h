@@ -102,7 +102,7 @@ struct tls_policy {
     struct tls_context *context;
     enum tls_mode peers, clients;
     int64_t expires_s, ca_expires_s;       /* of the node's certificate, and of the CA that signed the certificate */
-    int64_t warn_s, ca_warn_s;             /* when to start warning about these dates (F9) */
+    int64_t warn_s, ca_warn_s;             /* when to start warning about these dates */
     int64_t relay_expires_s, relay_warn_s; /* of the certificate for a shard's relay; 0 = there is none */
 };
 
@@ -124,7 +124,7 @@ struct tls_input {
 };
 
 /* node  the name that the other end must have; NULL = any. Copied.
- *       For TLS_CLIENT_DIALS (K5): the dialled host, or URIs with commas, of which the other end must have one.
+ *       For TLS_CLIENT_DIALS (C17): the dialled host, or URIs with commas, of which the other end must have one.
  * Returns 0 or LOCKSTEP_ENOMEM. */
 int tls_open(struct tls_context *context, enum tls_role role, const char *node, struct tls **ret);
 

@@ -28,7 +28,7 @@ enum {
 
 /* ---- time ---- */
 
-/* Age the free lists, and return memory to the system after a peak (Z7). free() alone releases only the top of the
+/* Age the free lists, and return memory to the system after a peak. free() alone releases only the top of the
  * heap. Call once per second. */
 static void api_memory_return(struct api *api)
 {

@@ -35,10 +35,10 @@ enum api_file { API_FILE_LOG, API_FILE_SETTINGS, API_FILE_SYSTEM, API_FILES };
 struct api_options {
     uv_loop_t *loop;
     const char *listen;         /* HOST:PORT to bind */
-    const char *listen_monitor; /* the same for the monitor port (O6); NULL: disabled */
+    const char *listen_monitor; /* the same for the monitor port; NULL: disabled */
 
     uint32_t connections_max;        /* further client connections replace idle ones, or are closed */
-    size_t clients_bytes_max;        /* client pool plus socket buffers (Z8); 0: API_POOL_BYTES_MAX */
+    size_t clients_bytes_max;        /* client pool plus socket buffers; 0: API_POOL_BYTES_MAX */
     size_t monitor_bytes_max;        /* of the monitor port's pool; 0: API_MONITOR_BYTES_MAX */
     uint64_t forward_files;          /* file descriptors for forwarding calls to other shards */
     uint32_t quota_percent;          /* how much of the node's capacity a single client may use; 0: 100 */
@@ -88,7 +88,7 @@ void api_flush(struct api *api);
 /* How many connections count towards connections_max. */
 uint32_t api_connection_count(const struct api *api);
 
-/* Record a failed handshake on the peer port in refusals.log (P6). */
+/* Record a failed handshake on the peer port in refusals.log. */
 void api_audit_peer(struct api *api, const char *host, const char *why);
 
 /* Start draining: reject new connections and commands (UNAVAILABLE), send GOAWAY, let running calls finish. */

@@ -117,14 +117,14 @@ struct node_options {
 
     /* The limits of a cluster that this node bootstraps; an existing cluster keeps its own. */
     struct session_limits sessions;
-    uint64_t first_quota_bytes; /* also only for a new cluster (M10); 0 = LOCKSTEP_QUOTA_BYTES_DEFAULT */
+    uint64_t first_quota_bytes; /* also only for a new cluster (H12); 0 = LOCKSTEP_QUOTA_BYTES_DEFAULT */
 
     /* Take the next snapshot after this many bytes of entries; 0 = take none and keep the whole log. */
     uint64_t snapshot_after_bytes;
     /* Also take the next snapshot when the last one is this old in log time; 0 = the number of bytes alone decides. */
     uint64_t snapshot_age_ns;
     uint64_t snapshot_work_ns; /* also take the next snapshot after so much time of applying; 0 = never */
-    uint64_t memtable_bytes;   /* also take one when the memtable has this size, and flush it (DK3); 0 = never */
+    uint64_t memtable_bytes;   /* also take one when the memtable has this size, and flush it; 0 = never */
     uint32_t chunk_bytes;      /* size of a chunk of a snapshot, for tests; 0 = the largest size */
     uint64_t snapshot_look_ns; /* time between two checks of the newest snapshot, for tests; 0 = one hour */
 
@@ -137,18 +137,18 @@ struct node_options {
     struct node_build build; /* set by the server; tests simulate other builds */
     /* The configured plugin. The log decides whether this file runs (U1). Must stay valid until node_close(). */
     const struct plugin_file *plugin;
-    char substitute_for[65]; /* `plugin` runs in place of the version with this SHA-256 prefix (U7); "" = none */
+    char substitute_for[65]; /* `plugin` runs in place of the version with this SHA-256 prefix; "" = none */
     bool names_are_proven;   /* every peer has shown a certificate with its name (I4) */
     bool files_travel;       /* plugins may be sent to peers and fetched from them (U8) */
     /* Whether a file may be copied from this data directory of another node (U8); NULL = from none. Thread: control. */
     bool (*trusts_directory)(const char *path);
 
     enum confinement confinement; /* the sandbox of the state machine's process (X12) */
-    uint64_t call_timeout_ns;     /* how long one call into the machine may take (X9) */
-    uint64_t memory_bytes;        /* how much a machine may allocate (X3); 0 = no limit */
-    uint64_t stuck_after_ns;      /* a job or a waiting message of this age is a problem (O9) */
+    uint64_t call_timeout_ns;     /* how long one call into the machine may take */
+    uint64_t memory_bytes;        /* how much a machine may allocate; 0 = no limit */
+    uint64_t stuck_after_ns;      /* a job or a waiting message of this age is a problem */
     bool stops_on_fault;          /* as the leader, leave recovery from a fault to the operator (X5) */
-    uint64_t machine_delay_ns;    /* the node only votes for this long, before it starts its machine (X3) */
+    uint64_t machine_delay_ns;    /* the node only votes for this long, before it starts its machine */
 
     const struct disk *disk;
     const struct kv *kv;
@@ -212,11 +212,11 @@ struct node_owner {
      * A command with an idempotency key may get the errors of sessions_judge_key(). */
     void (*proposed)(void *context, uint64_t tag, const struct reply *outcome);
 
-    /* The errors: EMACHINE (X8: the body is the reason, as a text), ENOTLEADER, EUNAVAILABLE, EFULL, ETOOBIG, EINVAL
+    /* The errors: EMACHINE (the body is the reason, as a text), ENOTLEADER, EUNAVAILABLE, EFULL, ETOOBIG, EINVAL
      * (the state machine answers no queries). */
     void (*queried)(void *context, uint64_t tag, const struct reply *answer);
 
-    /* A partial answer to a query that runs in steps (SV9, statemachine/runner/step.h). The chunk is valid only if
+    /* A partial answer to a query that runs in steps (H15, statemachine/runner/step.h). The chunk is valid only if
      * `queried` follows without an error. May be NULL. */
     void (*query_chunk)(void *context, uint64_t tag, const struct reply *answer);
 
@@ -229,7 +229,7 @@ struct node_owner {
     /* The leader or the readiness of this node has changed. */
     void (*changed)(void *context);
 
-    /* Reports the problems that only the owner can see (O3), and returns their count. Called whenever the status is
+    /* Reports the problems that only the owner can see, and returns their count. Called whenever the status is
      * read. May be NULL. */
     size_t (*warnings)(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX]);
 
@@ -267,7 +267,7 @@ void node_close(struct node *node);
 /* Run one iteration. */
 void node_drain(struct node *node);
 
-/* The time by which node_drain() must be called again. A later call counts towards the node's delay (X10). */
+/* The time by which node_drain() must be called again. A later call counts towards the node's delay. */
 uint64_t node_deadline_ns(struct node *node);
 
 /* The work of one thread: handle everything that is queued and return without waiting. Not for NODE_LOOP.
@@ -344,14 +344,14 @@ bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag);
 struct node_watch_view {
     struct topics *topics;
     log_position last; /* for topics_next() */
-    bool is_current;   /* the machine has applied all that was committed two seconds ago (W6) */
+    bool is_current;   /* the machine has applied all that was committed two seconds ago */
 };
 
 /* The events and commands that watchers may read, valid until the next iteration. A watcher is a struct subscriber.
  * Call this at least once a second while there are watchers: without such calls the view does not advance. */
 struct node_watch_view node_watch_view(struct node *node);
 
-/* Hand leadership to the member with this name; "" = any voter. The target must be caught up (O12).
+/* Hand leadership to the member with this name; "" = any voter. The target must be caught up.
  * Returns ENOTLEADER, ENOTFOUND, EUNAVAILABLE (also if that member lags), or EEXIST if that member already leads. */
 int node_transfer(struct node *node, const char *target, uint64_t tag);
 
@@ -386,7 +386,7 @@ struct node_machine_request {
     bool is_dry_run;          /* UPGRADE, CONFIGURED: end after the dry run */
     bool is_forced;           /* UPGRADE, CONFIGURED: check neither pending work nor rows */
     uint32_t pause_ms_max;    /* UPGRADE, CONFIGURED: a longer pause needs confirmation; 0 = no limit */
-    bool stops_for_risks;     /* UPGRADE, CONFIGURED: a risk to data needs confirmation (U16) */
+    bool stops_for_risks;     /* UPGRADE, CONFIGURED: a risk to data needs confirmation */
     bool stops_for_drawbacks; /* UPGRADE, CONFIGURED: so does any other warning that has to come beforehand */
     bool is_of_shard;         /* UPGRADE, CONFIGURED, FINALIZE_UPGRADE: the caller knows that the cluster is a shard */
     log_position position;    /* SKIP */
@@ -489,7 +489,7 @@ bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MA
 uint32_t node_retry_after_ms(const struct node *node);
 
 /* Tell the members that this node wants to stop. Returns true when the cluster can spare the node, or when waiting
- * would not help (O11). Poll until then, and then call node_stop(). */
+ * would not help. Poll until then, and then call node_stop(). */
 bool node_may_stop(struct node *node);
 
 /* Stop accepting proposals, hand leadership over, and let appended entries finish. When node_drained() returns true,
@@ -516,10 +516,10 @@ struct node_counters {
     uint64_t observer_entries; /* entries sent to observers from the log on the disk */
     uint64_t state_differs;    /* how often an alarm began because hashes differ (D1) */
     uint64_t machine_starts;   /* processes that were started, also for dry runs and upgrades (X1) */
-    uint64_t machine_faults;   /* how often the state machine's process crashed or was killed (X3) */
-    uint64_t state_transfers;  /* states of other members that replaced this node's state (D3) */
+    uint64_t machine_faults;   /* how often the state machine's process crashed or was killed */
+    uint64_t state_transfers;  /* states of other members that replaced this node's state */
     uint64_t snapshots_restored, snapshots_rejected; /* own snapshots: verifications begun, and failed (N5) */
-    uint64_t write_stalls, write_stall_ns;           /* how often and how long commands waited for a flush (DK9) */
+    uint64_t write_stalls, write_stall_ns;           /* how often and how long commands waited for a flush */
     uint32_t append_entries_inflight_max;
 };
 
@@ -531,7 +531,7 @@ struct node_status {
     bool ready;            /* /readyz: the cluster serves commands, and this node works and has caught up */
     const char *not_ready; /* the reason if ready is false; owned by the node */
     bool only_queries;     /* not ready, because the whole cluster rejects commands; this node still answers queries */
-    bool machine_is_slow;  /* a call into the machine has lasted 5 s, or outlasts its timeout (X9) */
+    bool machine_is_slow;  /* a call into the machine has lasted 5 s, or outlasts its timeout */
     bool machine_halted;   /* the state machine has failed twice at the same place in the log (X4) */
     bool may_upgrade;      /* all members are configured with one file, which is not known to have been active (U1) */
     bool state_differs;    /* this replica is stopped, because a majority has other hashes (D2) */
@@ -570,7 +570,7 @@ struct node_status {
     /* What the running change of members does; "" = no change runs here. */
     char change[TRANSPORT_REASON_BYTES_MAX];
 
-    /* The problems that this node's modules have found (O3). node_overview() has those of the whole cluster. */
+    /* The problems that this node's modules have found. node_overview() has those of the whole cluster. */
     char warnings[NODE_WARNINGS_MAX][NODE_WARNING_BYTES];
     struct node_warned {
         enum problem_code code;
@@ -582,7 +582,7 @@ struct node_status {
 
 void node_status_read(struct node *node, struct node_status *ret);
 
-/* Whether a client should keep waiting for the requests that it has sent to this node (SV26).
+/* Whether a client should keep waiting for the requests that it has sent to this node.
  * status  freshly read by node_status_read() */
 bool node_is_serving(struct node *node, const struct node_status *status);
 

@@ -9,8 +9,7 @@
  * oldest mark is also the start of the history, so dropping that mark frees old records without reading them.
  *
  * A command is stored either in full, as a RECORD_COMMAND, or as a RECORD_OUTCOME, which has only the result and a
- * reference to the Raft log. The second form saves copying the payload. Readers see no difference (W9 in
- * server/watch/README.md). */
+ * reference to the Raft log. The second form saves copying the payload. Readers see no difference. */
 #include "server/watch/history.h"
 
 #include <stdlib.h>
@@ -102,7 +101,7 @@ log_position history_oldest(const struct history *history, bool commands)
     log_position oldest = history_mark(history, history->marks_first).position;
     if (!commands || history->outcomes_last < oldest) return oldest;
 
-    /* Commands that are stored only as outcomes are also lost when the log is compacted (W9). */
+    /* Commands that are stored only as outcomes are also lost when the log is compacted. */
     log_position in_log = history->log.first_position(history->log.context);
     if (in_log <= history->outcomes_first) return oldest;
     return MAX(oldest, MIN(in_log, history->outcomes_last + 1));

@@ -37,7 +37,7 @@ struct history_cursor {
     uint64_t edition, offset; /* cached location in the buffer; valid while the edition matches */
 };
 
-/* Access to the Raft log, from which the history reads commands instead of storing copies (W9). */
+/* Access to the Raft log, from which the history reads commands instead of storing copies. */
 struct history_log {
     /* A checked entry; NULL = it is not in the log. Takes the cost of a read from a budget, as of history_next(). */
     const uint8_t *(*entry)(const void *context, raft_index index, int64_t *budget);

@@ -26,7 +26,7 @@
  * each cursor to the subscriber's next event.
  *
  * A record can be stored before it may be delivered. The parameter `last` is the position of the last visible command.
- * Labels such as W7 refer to the rules in server/watch/README.md. */
+ * server/watch/README.md has the rules. */
 #include "server/watch/topics.h"
 
 #include <stdlib.h>
@@ -81,7 +81,7 @@ struct topic {
 struct topics {
     struct history *history;
     uint64_t history_bytes, copies_bytes_max;
-    bool expects_subscribers; /* until set, the history is small, without topics or names (W10) */
+    bool expects_subscribers; /* until set, the history is small, without topics or names */
     struct name_log *names;
     struct prefix_node *prefixes[2], *whole_names[2]; /* [false] indexes topics of events, [true] topics of commands */
     struct topic_queue by_age, unused; /* all topics by aged_at_ns; and the topics without subscribers, oldest first */
@@ -262,7 +262,7 @@ static void topic_append(struct topics *topics, struct topic *topic, struct even
     topic_set_bytes(topics, topic, topic->bytes + copy->bytes);
     while (topic->bytes > TOPIC_BYTES_MAX) topic_drop_oldest(topics, topic);
 
-    /* Evict from the largest topics, so that a busy topic cannot push out a quiet one (W7). */
+    /* Evict from the largest topics, so that a busy topic cannot push out a quiet one. */
     for (unsigned size_class = 0; topics->bytes > topics->copies_bytes_max;) {
         struct topic *largest = LIST_FIRST(&topics->by_size[size_class]);
         if (largest != NULL)
@@ -371,7 +371,7 @@ void topics_unsubscribe(struct topics *topics, struct subscriber *subscriber)
 {
     subscriber_set_state(topics, subscriber, SUBSCRIBER_TAKEN);
 
-    /* An unused topic keeps collecting events for a while, in case the subscriber reconnects (W7). */
+    /* An unused topic keeps collecting events for a while, in case the subscriber reconnects. */
     if (--subscriber->topic->subscriber_count == 0) topic_list_unused(topics, subscriber->topic);
     if (topics->unused_count > TOPICS_UNUSED_MAX) topic_close(topics, TAILQ_FIRST(&topics->unused));
     subscriber->topic = NULL;
@@ -531,7 +531,7 @@ static int subscriber_read_history(struct topics *topics, struct subscriber *sub
     const log_position last_uncopied = first.number == 0 ? first.position - 1 : first.position;
     int rc = history_next(topics->history, &subscriber->cursor, MIN(last, last_uncopied), budget, ret);
 
-    /* Falling out of the history is not a gap yet: the name log may show that nothing matched (W7). */
+    /* Falling out of the history is not a gap yet: the name log may show that nothing matched. */
     return rc == LOCKSTEP_EGONE && search_can_help(topics, subscriber) ? 0 : rc;
 }
 
@@ -610,8 +610,7 @@ static bool topics_want_commands(const struct topics *topics)
 }
 
 /* Handle a command that left the log before its outcome arrived. Without the payload, we cannot tell which topics
- * match, so every command topic records a gap. Subscribers then get an error instead of silently missing the command
- * (W9). */
+ * match, so every command topic records a gap. Subscribers then get an error instead of silently missing the command. */
 static void topics_lose_command(struct topics *topics, struct event_place place, size_t *spent_bytes)
 {
     for (struct topic *topic = TAILQ_FIRST(&topics->by_age); topic != NULL; topic = TAILQ_NEXT(topic, age_link)) {
@@ -670,7 +669,7 @@ void topics_rewind(struct topics *topics, log_position position)
     name_log_rewind(topics->names, position, after_gap);
     search_end(topics, (struct event_place){0, 0});
 
-    /* Drop the copies that will be written again (W4), or all copies after a gap. Wake everyone to recheck their
+    /* Drop the copies that will be written again, or all copies after a gap. Wake everyone to recheck their
      * cursors. */
     for (struct topic *topic = TAILQ_FIRST(&topics->by_age); topic != NULL; topic = TAILQ_NEXT(topic, age_link)) {
         while (topic->bytes > 0 && (after_gap || topic->copies[topic->end - 1]->item.record.head.position >= position))

@@ -3,7 +3,7 @@
  * A topic is a watched prefix or exact name. Each new record is looked up once in an index of the topics. A matching
  * topic keeps a copy, which unrelated records cannot overwrite, and only that topic's subscribers are woken.
  * Thread: the node's loop. Owns: the history, the name log and the topics. Nothing here waits for a subscriber.
- * Rules in README.md: W1 once-and-in-order; W5 slows-nobody; W7 own-events-only.
+ * Rule in README.md: W1 once-and-in-order.
  *
  *   topics_work(), then for each topics_take_ready():  topics_next() ... topics_wait() */
 #ifndef LOCKSTEP_SERVER_WATCH_TOPICS_H
@@ -16,7 +16,7 @@
 enum {
     TOPIC_BYTES_MAX = 4 << 20,        /* of a topic's copies; a subscriber that lags further reads the history */
     TOPICS_BYTES_MAX = 64 << 20,      /* of all copies; above this limit, the largest topics lose their oldest copies */
-    TOPICS_UNWATCHED_BYTES = 4 << 20, /* size of the history until subscribers are expected (W10) */
+    TOPICS_UNWATCHED_BYTES = 4 << 20, /* size of the history until subscribers are expected */
     TOPICS_UNUSED_MAX = 16384,        /* topics that wait for their subscribers to come back */
     TOPIC_KEEP_SECONDS = 60,          /* copies and unused topics expire after one to two such periods */
 };
@@ -49,7 +49,7 @@ struct topics *topics_open(uint64_t history_bytes, const struct history_log *log
 void topics_limit_copies(struct topics *topics, uint64_t bytes_max);
 void topics_close(struct topics *topics); /* takes NULL; the subscribers become invalid */
 
-/* Grow the history to full size, and start the name log (W10). The first subscription does this implicitly. Returns
+/* Grow the history to full size, and start the name log. The first subscription does this implicitly. Returns
  * false if out of memory. */
 bool topics_expect_subscribers(struct topics *topics);
 const struct history *topics_history(const struct topics *topics);

@@ -5,7 +5,7 @@
  * Functions return 0, ENOMEM, or ECORRUPT for an SSTable. After an error, only layers_release(), layers_free_pair(),
  * layers_failed_table() and layers_close() may be called. A returned pair stays valid until its change is released,
  * or until the next layers_seal() or layers_adopt().
- * Thread: the state machine thread, except where noted. Rules, defined in storage/lsm/README.md: DK7 weights. */
+ * Thread: the state machine thread, except where noted. */
 #ifndef LOCKSTEP_STATEMACHINE_MAP_LAYERS_H
 #define LOCKSTEP_STATEMACHINE_MAP_LAYERS_H
 

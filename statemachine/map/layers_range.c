@@ -2,7 +2,7 @@
 /* layers_range.c - counts and scans of the layered map. See layers.h.
  *
  * The "rank" of a bound is the sum of the weights before it, over all layers. Two ranks in a keyspace differ by the
- * number of live keys between them. That gives counts, and lets a scan skip any number of tombstones (DK7).
+ * number of live keys between them. That gives counts, and lets a scan skip any number of tombstones.
  *
  * A "run" is one sorted sequence of records: a tree of a memtable, a run of its hash table, or an SSTable. */
 #include <sys/param.h>

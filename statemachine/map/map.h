@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* map.h - the server's side of host_map.h: the map with its undo log, its snapshots and its SSTables.
  * Thread: the state machine thread, between two calls of the state machine, except where noted.
- * Rules, defined in README.md: DK1 map-from-the-host; DK2 storage-is-no-behaviour. */
+ * Rule, defined in storage/lsm/README.md: DK2 storage-is-no-behaviour. */
 #ifndef LOCKSTEP_STATEMACHINE_MAP_MAP_H
 #define LOCKSTEP_STATEMACHINE_MAP_MAP_H
 
@@ -40,7 +40,7 @@ struct lsm_totals map_all_totals(const struct map *map);
 /* About how much memory the records take that are neither in an SSTable nor being flushed. */
 uint64_t map_memtable_bytes(const struct map *map);
 
-/* Return memory to the system if the map has shrunk (MS12). Call this after each batch. */
+/* Return memory to the system if the map has shrunk. Call this after each batch. */
 void map_release_memory(struct map *map);
 
 /* --- writing a snapshot --- */

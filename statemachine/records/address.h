@@ -4,8 +4,6 @@
  *
  *     the plain address, in rows, turns, requests and events         room/50% off
  *     its spelling in system rows, and in lines for people           room/50%25%20off
- *
- * Rule, defined in extensions/entities/runtime/README.md: Y1 one-address-one-entity.
  * Source: RFC 3986, 2.1 (percent-encoding). */
 #ifndef LOCKSTEP_STATEMACHINE_RECORDS_ADDRESS_H
 #define LOCKSTEP_STATEMACHINE_RECORDS_ADDRESS_H

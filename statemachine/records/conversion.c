@@ -188,7 +188,7 @@ static void item_convert(const struct lockstep_field *source, const char *from, 
 static bool struct_convert(const struct conversion *conversion, const struct struct_conversion *plan, const char *from,
                            char *to, const struct path *parent, struct path_text *ret_lost)
 {
-    /* A field may disappear without being listed as dropped, but only if the field holds no data (Y24). */
+    /* A field may disappear without being listed as dropped, but only if the field holds no data. */
     for (uint32_t i = 0; plan->forgotten >> i != 0; i++) {
         if ((plan->forgotten >> i & 1) == 0 || field_is_zero(&plan->from->fields[i], from)) continue;
         *ret_lost = path_format(&(struct path){parent, plan->from->fields[i].name, 0});

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* conversion.h - converts records from one layout to another by the names of their fields. Pure functions; any
- * thread.
- * Rule, defined in extensions/entities/runtime/README.md: Y24 by-field-names. */
+ * thread. */
 #ifndef LOCKSTEP_STATEMACHINE_RECORDS_CONVERSION_H
 #define LOCKSTEP_STATEMACHINE_RECORDS_CONVERSION_H
 

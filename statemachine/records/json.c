@@ -366,7 +366,7 @@ static bool scan_value(struct scan *scan, const struct scan_target *target)
                                 : scan_fail_value(scan, target);
 }
 
-/* The field with this name from scan_name(), which may have escapes, or by Y24 be a former name. NULL = there is
+/* The field with this name from scan_name(), which may have escapes, or be a former name. NULL = there is
  * none. */
 static const struct lockstep_field *scan_find_field(const struct scan *scan, const struct lockstep_layout *layout,
                                                     struct slice name, const struct path *parent)

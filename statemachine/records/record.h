@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* record.h - checks layouts, and cleans and trims the records that they describe. Pure functions; any thread.
- * Records need no alignment.
- * Rules, defined in extensions/entities/runtime/README.md: Y20 plain-records; Y21 lists-with-a-limit. */
+ * Records need no alignment. */
 #ifndef LOCKSTEP_STATEMACHINE_RECORDS_RECORD_H
 #define LOCKSTEP_STATEMACHINE_RECORDS_RECORD_H
 
@@ -110,11 +109,11 @@ struct path_text path_format(const struct path *path);
 
 /* --- records --- */
 
-/* Zero the bytes that may differ between replicas: padding, unused items, and the ends of texts (Y20). false = a
+/* Zero the bytes that may differ between replicas: padding, unused items, and the ends of texts. false = a
  * value is impossible. Only a clean record may be stored, converted or written as JSON. */
 bool record_clean(const struct lockstep_layout *layout, void *record, char *why);
 
-/* The bytes to store (Y21). The rest of the record is zero. */
+/* The bytes to store. The rest of the record is zero. */
 uint32_t record_stored_bytes(const struct lockstep_layout *layout, const void *record);
 
 #endif

@@ -8,13 +8,12 @@
  *     struct step_run is its execution and output.
  *   - A "response" is one gRPC message, with its length prefix.
  *   - A "part" is the share of one response that a step writes, if a unary method has announced the response's size
- *     and spreads the writing over several steps (SV22).
+ *     and spreads the writing over several steps.
  *   - A "chunk" is a slice of a step's buffered output that fits into one answer to the node. Chunks ignore the
- *     boundaries of responses, and are invisible to the state machine (SV9).
+ *     boundaries of responses, and are invisible to the state machine (H15).
  *
  * Queries are answered in order, so a step with many chunks would delay all later queries. Output above
- * STEP_LARGE_BYTES therefore moves from runner->step to runner->large_step, where later queries can overtake it
- * (SV21).
+ * STEP_LARGE_BYTES therefore moves from runner->step to runner->large_step, where later queries can overtake it.
  *
  * Thread: the state machine thread. Owns: the service table and both steps. The SV rules are defined in
  * statemachine/README.md. */
@@ -43,7 +42,7 @@ void runner_calls_start(struct runner *runner)
     char why[CHANNEL_TEXT_BYTES_MAX];
     if (runner->table.service == NULL || runner->stopped) return;
 
-    /* Read back the encoded table, so that the runner and the node work from the same validated data (SV1). */
+    /* Read back the encoded table, so that the runner and the node work from the same validated data. */
     size_t count = service_table_encode(runner->table.service, runner->channel.service, why, sizeof why);
     int rc = count > 0 ? service_table_read(runner->channel.service, count, &runner->service, why, sizeof why)
                        : LOCKSTEP_EINVAL;
@@ -71,7 +70,7 @@ bool runner_call_stage(struct runner *runner, struct reply *ret_refusal)
         service_table_find(runner->service, (struct lockstep_bytes){view.path, view.path_bytes}, false);
 
     /* The plugin may have been upgraded since the command was proposed, and the new version may lack the method.
-     * Every replica applies this position with the same version, so they all reject the command alike (SV2). */
+     * Every replica applies this position with the same version, so they all reject the command alike. */
     if (method == NULL || method->kind != LOCKSTEP_METHOD_COMMAND) {
         *ret_refusal = (struct reply){
             .code = LOCKSTEP_GRPC_UNIMPLEMENTED, .index = run->command.index, .position = run->command.position};
@@ -114,7 +113,7 @@ static void step_abort(struct step_run *step, enum lockstep_grpc_status status, 
     step_keep_text(step, lockstep_text(why));
 }
 
-/* Only one large step is buffered at a time. The API server will request this step again (SV21). */
+/* Only one large step is buffered at a time. The API server will request this step again. */
 static void step_postpone(struct step_run *step)
 {
     step_abort(step, LOCKSTEP_GRPC_UNAVAILABLE, "another large response is on its way");
@@ -195,7 +194,7 @@ static void step_announce(struct lockstep_call *call, uint64_t rest_bytes)
 }
 
 /* Check a part against the announced size. An invalid part is not sent, so the client never receives a complete
- * message made of wrong parts (SV22). */
+ * message made of wrong parts. */
 static void step_complete_part(struct step_run *step)
 {
     const size_t count = buffer_count(&step->responses);
@@ -333,7 +332,7 @@ void runner_step_run(struct runner *runner, const char *client, const uint8_t *q
     step->may_be_large = !runner->large_step.is_pending || runner->readers.is_inside;
 
     /* A cursor is only meaningful to the plugin version and the cluster incarnation that created it. After an upgrade
-     * or a restore, make the client call again instead of letting serve() misread the cursor (SV8). */
+     * or a restore, make the client call again instead of letting serve() misread the cursor (H14). */
     const bool is_served = method != NULL && method->kind != LOCKSTEP_METHOD_COMMAND && runner->table.serve != NULL;
     const bool has_stale_cursor = is_served && asked.origin != 0 && asked.origin != step->result.origin;
     if (!is_served || has_stale_cursor)

@@ -45,7 +45,7 @@ struct runner_setup {
     char machine[64];           /* the name that the state machine must have */
     struct version_id file;     /* the file to load */
     uint64_t memory_bytes;      /* how much the state machine may allocate; 0 = no limit */
-    uint64_t map_bytes;         /* J9: how much of data.mdb the process maps; 0 = nothing */
+    uint64_t map_bytes;         /* how much of data.mdb the process maps; 0 = nothing */
     uint64_t replies_bytes;     /* size of `answers`; a power of two, at least RUNNER_REPLIES_BYTES_MIN */
     uint64_t queries_bytes;     /* size of `queries`; a power of two */
     uint64_t reader_timeout_ns; /* a reader ends after this time; 0 = never */
@@ -55,41 +55,41 @@ struct runner_setup {
     uint32_t format_level; /* likewise */
 
     bool restores;       /* the inbox begins with a snapshot; otherwise the state is empty and entry 1 comes first */
-    bool converts;       /* U3: another version wrote the snapshot, so the hash of its state cannot be checked */
+    bool converts;       /* another version wrote the snapshot, so the hash of its state cannot be checked */
     char written_by[64]; /* the text of the version that wrote the snapshot */
     /* The snapshot already contains the first entry's commands before this position; 0 = none of them. */
     log_position first_position;
-    /* Entries and commands up to these are replayed, so their calls are not counted again (O13). */
+    /* Entries and commands up to these are replayed, so their calls are not counted again. */
     raft_index counted_index;
     log_position counted_position;
 
-    uint64_t snapshot_after_bytes; /* minimum log bytes between snapshots (N1); 0 = only on request */
+    uint64_t snapshot_after_bytes; /* minimum log bytes between snapshots; 0 = only on request */
     uint64_t log_bytes_max;        /* maximum log bytes between snapshots; 0 = no limit */
     uint64_t snapshot_age_ns;      /* maximum log time between snapshots; 0 = no limit */
     uint64_t memtable_bytes;       /* the first flush needs a memtable of this size; 0 = never */
     /* A suspect follows the entry snapshot_index. If reaching that entry took at least snapshot_worth_ns, the runner
-     * pauses there for a snapshot, so that another crash does not repeat the replay (N7). */
+     * pauses there for a snapshot, so that another crash does not repeat the replay. */
     raft_index snapshot_index;
     uint64_t snapshot_worth_ns;
-    raft_index leaky_index; /* X14: an earlier process has run out of memory in this entry; 0 = none */
+    raft_index leaky_index; /* an earlier process has run out of memory in this entry; 0 = none */
 
-    /* These commands get a batch each, so that a fault points to one of them (X3). */
+    /* These commands get a batch each, so that a fault points to one of them. */
     log_position suspects_first, suspects_last;
     raft_index replay_goal; /* D5: publish the hashes after this entry as `replayed`; 0 = none */
     uint32_t abi_max;       /* U9: the level in force, if the file is a candidate for an upgrade; 0 = any ABI */
     bool keeps_events;      /* otherwise `events` stays empty */
-    bool has_reserve;       /* X3: the state machine may allocate a quarter more than memory_bytes */
-    bool without_hash;      /* X8: hash() is never called */
-    bool without_report;    /* the runtime's report() is never called (X8) */
+    bool has_reserve;       /* the state machine may allocate a quarter more than memory_bytes */
+    bool without_hash;      /* hash() is never called */
+    bool without_report;    /* the runtime's report() is never called */
     bool is_dry_run;        /* every run wakes the node */
     bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
-    bool tries_upgrade;     /* this restore is part of the dry run of an upgrade (MS7) */
-    bool checks_work;       /* that dry run also checks pending work (MS15) and all rows (DK17) */
-    bool is_examined;       /* U16: restore() may warn the operator, and the node may want row counts */
+    bool tries_upgrade;     /* this restore is part of the dry run of an upgrade */
+    bool checks_work;       /* that dry run also checks pending work and all rows (BG5) */
+    bool is_examined;       /* restore() may warn the operator, and the node may want row counts */
     bool is_unconfined;     /* X12: the process keeps the permissions of the node */
 };
 
-/* The hashes of a replica after the entry `index` (M6). A state hash of zero = hash() is not called (X8). */
+/* The hashes of a replica after the entry `index` (H11). A state hash of zero = hash() is not called. */
 struct runner_hashes {
     raft_index index;
     struct lockstep_hash state, replies;
@@ -109,7 +109,7 @@ struct hash_board {
 
 enum runner_flag {
     RUNNER_STARTED = 1,             /* the state machine is open and restored; `version` is set */
-    RUNNER_HAS_HASH = 2,            /* the state machine has a hash(), and the runner calls it (X8) */
+    RUNNER_HAS_HASH = 2,            /* the state machine has a hash(), and the runner calls it */
     RUNNER_QUERIES_SEE_TIME = 4,    /* see runtime_queries_see_time() */
     RUNNER_PARKED = 8,              /* the next entry has a required type that this build does not know */
     RUNNER_AT_END = 16,             /* the runner has reached `end_index` and `end_position` */
@@ -117,11 +117,11 @@ enum runner_flag {
     RUNNER_HAS_ENTITIES = 64,       /* the state machine's runtime is that of entities */
     RUNNER_HASH_COMPARED = 128,     /* N4: the snapshot that the runner started from had a hash to compare with */
     RUNNER_HAS_RUNTIME = 256,       /* N5: a runtime compares its hash with the bytes that it writes */
-    RUNNER_SPOOLS = 512,            /* N6: the state machine writes its snapshots into memory, between two commands */
-    RUNNER_MAPS_LOG = 1024,         /* J9: the runner can read a RECORD_MAPPED_ENTRY */
-    RUNNER_USES_MAP = 2048,         /* DK1: the state machine keeps its pairs in the runner's map */
-    RUNNER_CHECKED = 4096,          /* DK17: no rows are left to check; `check_warning` is set */
-    RUNNER_COUNTED = 1 << 13,       /* U16: channel.row_counts is complete */
+    RUNNER_SPOOLS = 512,            /* the state machine writes its snapshots into memory, between two commands */
+    RUNNER_MAPS_LOG = 1024,         /* the runner can read a RECORD_MAPPED_ENTRY */
+    RUNNER_USES_MAP = 2048,         /* the state machine keeps its pairs in the runner's map */
+    RUNNER_CHECKED = 4096,          /* BG5: no rows are left to check; `check_warning` is set */
+    RUNNER_COUNTED = 1 << 13,       /* channel.row_counts is complete */
     RUNNER_TAKES_TICKS = 1 << 14,   /* the state machine has due_ns() */
     RUNNER_LACKS_CONVERT = 1 << 15, /* the state machine is managed, and takes any map as it is */
 };
@@ -131,7 +131,7 @@ enum state_purpose {
     STATE_UNWANTED,
     STATE_FOR_STORAGE,
     STATE_FOR_EVIDENCE,
-    STATE_FOR_SPILL, /* a flush within an entry, of which the node keeps only the SSTable (DK32) */
+    STATE_FOR_SPILL, /* a flush within an entry, of which the node keeps only the SSTable */
     STATE_FOR_DRY_RUN,
     STATE_FOR_SUCCESSOR,
 };
@@ -141,8 +141,7 @@ static inline bool state_purpose_may_flush(uint32_t purpose)
     return purpose == STATE_FOR_STORAGE || purpose == STATE_FOR_SPILL;
 }
 
-/* The node sets WANTED; the runner fills channel.application and sets READY; the node copies that and sets TAKEN
- * (O8). */
+/* The node sets WANTED; the runner fills channel.application and sets READY; the node copies that and sets TAKEN. */
 enum application_step { APPLICATION_NEVER_WANTED, APPLICATION_WANTED, APPLICATION_READY, APPLICATION_TAKEN };
 
 /* The board: status and control words that both sides read without locking. */
@@ -157,13 +156,13 @@ struct channel_board {
     _Atomic uint32_t snapshot_allowed;    /* the runner may take the snapshots that are due */
     _Atomic uint32_t snapshot_wanted;     /* enum state_purpose: take a snapshot now; the runner clears the word */
     _Atomic uint32_t snapshot_pauses;     /* N5: a snapshot for the disk sets paused_index */
-    _Atomic uint64_t snapshot_overdue_ns; /* N1: a snapshot is due after this much time of applying; 0 = never */
+    _Atomic uint64_t snapshot_overdue_ns; /* a snapshot is due after this much time of applying; 0 = never */
     /* The runner applies and answers nothing, because it writes the snapshot of this entry. The runner sets the
      * word, and the node resets it to 0. */
     _Atomic raft_index paused_index;
-    _Atomic raft_index copied_index;   /* J9: the mapped entries up to this index are in the inbox now */
+    _Atomic raft_index copied_index;   /* the mapped entries up to this index are in the inbox now */
     _Atomic uint32_t watched;          /* wake the node for new events */
-    _Atomic uint32_t counts_wanted;    /* in a dry run: fill channel.row_counts (U16) */
+    _Atomic uint32_t counts_wanted;    /* in a dry run: fill channel.row_counts */
     _Atomic uint32_t application_step; /* enum application_step; the runner writes it, too */
     _Atomic uint64_t stall_bytes;      /* begin no entry while the memtable has this size; 0 = no limit */
     /* An offer of SSTables. While manifest_offered equals manifest_taken, the node may fill the next three members,
@@ -178,7 +177,7 @@ struct channel_board {
     _Atomic uint32_t flags; /* enum runner_flag; release: a flag follows the fields that it announces */
     char version[64];
     struct runtime_version runtime;
-    _Atomic uint64_t service_bytes; /* SV1: of channel.service, set before RUNNER_STARTED; 0 = there is no service */
+    _Atomic uint64_t service_bytes; /* of channel.service, set before RUNNER_STARTED; 0 = there is no service */
     char linkage_warning[256];      /* in a dry run: from linkage_describe(), set before RUNNER_STARTED */
     _Atomic uint64_t restore_ns;    /* how long the snapshot took to restore; set before RUNNER_STARTED */
     _Atomic uint64_t checked_rows, check_total; /* the progress of setup.checks_work */
@@ -187,7 +186,7 @@ struct channel_board {
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX];
     _Atomic raft_index applied_index;
-    /* Acknowledges copied_index: the runner no longer points into the mapped log up to this index (J9). */
+    /* Acknowledges copied_index: the runner no longer points into the mapped log up to this index. */
     _Atomic raft_index unmapped_index;
     _Atomic uint64_t queries_run, batches, session_count, key_count, session_due_ns, tick_due_ns;
     _Atomic uint64_t shards; /* the runtime writes these two */
@@ -201,7 +200,7 @@ struct channel_board {
     struct hash_board hashes, checkpoint, replayed;
     _Atomic raft_index reply_reset_index;
     _Atomic uint64_t writer_steps;  /* odd while the writer thread is in the state machine */
-    _Atomic uint32_t writer_failed; /* X8: the writer thread has crashed, or has called exit() */
+    _Atomic uint32_t writer_failed; /* the writer thread has crashed, or has called exit() */
     _Atomic uint32_t out_of_memory; /* X11: the call that has failed could not allocate memory */
     _Atomic uint32_t had_memory;    /* X11: memory was plentiful just before the command setup.suspects_last */
     _Atomic uint32_t backtrace[BACKTRACE_CALLS_MAX]; /* X1: the offsets of struct backtrace */
@@ -212,7 +211,7 @@ struct channel_board {
     _Atomic log_position applied_position; /* stored before the command's answer is published */
     _Atomic uint64_t commands, repeated, skipped, command_time_ns;
 
-    _Atomic uint8_t abandoned[CHANNEL_TAGS_MAX]; /* H8: written by the node; nobody waits for the query with this tag */
+    _Atomic uint8_t abandoned[CHANNEL_TAGS_MAX]; /* written by the node; nobody waits for the query with this tag */
 };
 
 enum record_type {
@@ -224,17 +223,17 @@ enum record_type {
     RECORD_QUERY,       /* struct query_record, then the query */
     RECORD_APPLIED,     /* struct answer_record, the reply, then the beginning of the command */
     RECORD_QUERIED,     /* struct answer_record, the reply to the oldest open query, then query_ns if known */
-    RECORD_CHUNK,       /* the same for a partial reply, after which the query is still open (SV9) */
+    RECORD_CHUNK,       /* the same for a partial reply, after which the query is still open (H15) */
     RECORD_LINE,        /* the text, a zero, and a struct line_origin */
     RECORD_EVENT,       /* struct event_record, the name, then the content */
     RECORD_COMMAND,     /* of a skipped command: struct command_record, the payload, the client's name, the reply */
     RECORD_OUTCOME, /* struct outcome_record, the reply. Every position has either this record or a RECORD_COMMAND */
-    /* As RECORD_CHUNK, for a deferred query: a large step (SV21), or a query for a reader (H9). The query's tag is in
+    /* As RECORD_CHUNK, for a deferred query: a large step, or a query for a reader (H9). The query's tag is in
      * the type, from bit RECORD_TAG_SHIFT on. The first such record takes the oldest open query out of the FIFO order,
      * so a later RECORD_QUERIED answers the next query. An empty chunk does nothing else. */
     RECORD_DEFERRED_CHUNK,
     RECORD_DEFERRED_END, /* the last chunk, the whole reply, or an error */
-    RECORD_MAPPED_ENTRY, /* J9: the offset of an entry in data.mdb as a u64, then space for a copy of the entry */
+    RECORD_MAPPED_ENTRY, /* the offset of an entry in data.mdb as a u64, then space for a copy of the entry */
     RECORD_MEMTABLE,     /* the next bytes of a flush (storage/lsm/record.h); after the last RECORD_STATE */
     RECORD_FAULTED_CALL, /* struct profile_record, then the text */
     RECORD_SLOW_CALL,    /* struct profile_record */
@@ -252,7 +251,7 @@ struct state_begin {
     struct entry_base base; /* the last whole entry in the snapshot */
     uint32_t base_crc;      /* channel_base_crc() from the time when that entry was applied */
     uint32_t purpose;       /* enum state_purpose */
-    uint64_t spool_ns;      /* N6: how long snapshot_write() has taken before this record */
+    uint64_t spool_ns;      /* how long snapshot_write() has taken before this record */
     uint32_t flushes;       /* the snapshot has no pairs, and the memtable follows as RECORD_MEMTABLE */
     struct lsm_sums sums;   /* of the records of that memtable */
 };
@@ -291,7 +290,7 @@ struct command_record {
     int32_t code;
 };
 
-/* The short form of a command_record (W9). The node takes the rest from its log. */
+/* The short form of a command_record. The node takes the rest from its log. */
 struct outcome_record {
     struct event_record head; /* without a name */
     raft_index index;
@@ -326,7 +325,7 @@ uint32_t channel_base_crc(const struct entry_base *base);
 /* Whether a runner parks at an entry of this type (M5). */
 bool channel_entry_is_unknown(uint16_t type);
 
-/* The hash by which commands or queries with the same bytes are recognised (X7, X8). The client's name counts,
+/* The hash by which commands or queries with the same bytes are recognised (X7). The client's name counts,
  * because a state machine may fail for one client only, and that client must not be able to block the requests of
  * others. */
 uint64_t channel_request_hash(uint64_t kind, const char *client, const uint8_t *bytes, size_t count);
@@ -348,7 +347,7 @@ bool channel_put_entry(struct channel *channel, const uint8_t *entry, const stru
                        const struct skipped_command *skips, size_t skip_count);
 
 /* The same, but the runner reads the entry at this offset of data.mdb, unless a command has to be marked or the
- * offset is UINT64_MAX (J9).
+ * offset is UINT64_MAX.
  * ret_space  where the node must put a copy before it raises copied_index; NULL = the entry was copied already */
 bool channel_put_mapped_entry(struct channel *channel, const uint8_t *entry, uint64_t offset,
                               const struct skipped_command *skips, size_t skip_count, uint8_t **ret_space);
@@ -379,12 +378,12 @@ struct runner_answer {
 /* mailbox_peek() for `answers`. A malformed answer breaks the mailbox. */
 bool channel_peek_answer(struct channel *channel, struct runner_answer *ret);
 
-/* The call into the state machine that the runner is making (X9). The fields are read one by one, so they belong
+/* The call into the state machine that the runner is making. The fields are read one by one, so they belong
  * together only if the runner hangs or has ended. */
 struct runner_call {
     enum machine_call kind;
     uint64_t number;             /* rises with each call, and whenever restore() gets more bytes */
-    uint64_t progress;           /* MS11: rises within a long call that is not hung */
+    uint64_t progress;           /* rises within a long call that is not hung */
     struct log_point at;         /* the command that apply() was given last */
     bool is_tick;                /* that command is a tick */
     log_position batch_position; /* the first command of that batch */
@@ -396,10 +395,10 @@ struct runner_status {
         failed; /* enum runner_flag */
     raft_index applied_index;
     log_position applied_position;
-    raft_index hash_index; /* the index at which both hashes were taken (H3) */
+    raft_index hash_index; /* the index at which both hashes were taken */
     struct lockstep_hash state_hash, reply_hash;
-    raft_index reply_reset_index;    /* D6: the last ENTRY_REPLY_RESET that this runner has applied; 0 = none */
-    struct runner_hashes checkpoint; /* H3: the newest; index 0 = this runner has reached none yet */
+    raft_index reply_reset_index;    /* the last ENTRY_REPLY_RESET that this runner has applied; 0 = none */
+    struct runner_hashes checkpoint; /* the newest; index 0 = this runner has reached none yet */
     struct runner_hashes replayed;   /* at setup.replay_goal; index 0 = not reached */
     struct runner_call call;
     uint64_t writer_steps;
@@ -411,10 +410,10 @@ struct runner_status {
     uint32_t shards;   /* the highest number of a shard that the state machine knows; 0 = the cluster is not a shard */
     /* the log time at which the next session expires if nothing touches it; UINT64_MAX = there is none */
     uint64_t session_due_ns;
-    uint64_t tick_due_ns; /* M9: the result of the state machine's due_ns(); UINT64_MAX = never */
+    uint64_t tick_due_ns; /* the result of the state machine's due_ns(); UINT64_MAX = never */
     bool takes_ticks, queries_see_time;
     uint64_t command_time_ns;   /* M14: of the newest command or tick that this runner gave to apply(); 0 = none */
-    uint64_t snapshot_interval; /* N1: bytes of entries between two snapshots */
+    uint64_t snapshot_interval; /* bytes of entries between two snapshots */
     uint64_t apply_ns;          /* how long this runner has spent applying entries */
 };
 void channel_status_read(const struct channel *channel, struct runner_status *ret);

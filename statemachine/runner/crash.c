@@ -53,7 +53,7 @@ static void crash_record_backtrace(void)
     (void)_Unwind_Backtrace(crash_record_frame, &(unsigned){UNWOUND_FRAMES_MAX});
 }
 
-/* Record on the board why the process is about to die: whether the snapshot writer failed (X8), and whether an
+/* Record on the board why the process is about to die: whether the snapshot writer failed, and whether an
  * allocation had just failed, which often precedes a crash, abort() or exit() (X11). */
 static void crash_record_cause(void)
 {

@@ -25,7 +25,7 @@ void crash_watch_runner(struct runner *runner);
  * that ends the process. Without an earlier crash_watch(), the first one does. */
 void crash_watch_reader(struct channel_board *board);
 
-/* The calling thread is the writer of snapshots (X8). */
+/* The calling thread is the writer of snapshots. */
 void crash_watch_writer(void);
 
 #endif

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* disk_reads.h - measures how much a real process reads from the disk (DK15). Thread: any. */
+/* disk_reads.h - measures how much a real process reads from the disk. Thread: any. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_DISK_READS_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_DISK_READS_H
 

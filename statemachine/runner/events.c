@@ -27,7 +27,7 @@ bool runner_events_have_space(struct runner *runner)
 }
 
 /* Write one record, waiting for space if necessary. The wait is short: the node drains the mailbox in every loop
- * iteration, however slow its watchers are (W5). */
+ * iteration, however slow its watchers are. */
 __attribute__((always_inline)) static inline void events_put(struct runner *runner, enum record_type type,
                                                              const void *head, size_t head_bytes,
                                                              struct lockstep_payload name,
@@ -78,7 +78,7 @@ void runner_events_add_command(struct runner *runner, const struct reply *answer
     int error = is_repeated ? LOCKSTEP_EREPLIED : answer->error;
     const struct lockstep_payload reply = {answer->body, is_repeated ? 0 : answer->body_bytes};
 
-    /* Avoid copying the command: the node can read it from the log, so the outcome is enough (W9). */
+    /* Avoid copying the command: the node can read it from the log, so the outcome is enough. */
     if (command->kind != COMMAND_SKIPPED) {
         const struct outcome_record outcome = {
             .head.position = command->position,

@@ -25,7 +25,7 @@
 
 enum {
     HASH_EVERY = 1024,          /* hashes are published at each index that is a multiple of this */
-    CHECKPOINT_NS = 1000000000, /* H3: the first entry in each such period of log time is a checkpoint */
+    CHECKPOINT_NS = 1000000000, /* the first entry in each such period of log time is a checkpoint */
     RUN_ENTRY_BYTES = 1 << 20,  /* a run takes no further entry after this many bytes */
     RUN_NS = 10000000,          /* or after this much time: queries and snapshots wait for the end of a run */
     QUERIES_A_STEP_MAX = 256,
@@ -51,15 +51,14 @@ struct run {
     uint64_t bytes;              /* of the entries that this run has entered */
     uint64_t began_ns, spent_ns; /* by runner_clock_ns() */
     bool complete;               /* the run takes no further entry */
-    bool has_mapped_entry;       /* the run reads from the mapped log, so wake the node when it ends (J9) */
+    bool has_mapped_entry;       /* the run reads from the mapped log, so wake the node when it ends */
 
     /* The current entry, which the next run continues if this run ends within it. */
     bool in_entry;
     log_position answer_from;  /* commands before this position are applied without an answer */
     log_position end_position; /* the runner stops before this command; UINT64_MAX = no end in this entry */
     const uint8_t *entry;
-    /* The entry's space in the inbox. Differs from `entry` while the runner reads the entry from the mapped log
-     * (J9). */
+    /* The entry's space in the inbox. Differs from `entry` while the runner reads the entry from the mapped log. */
     const uint8_t *inbox_entry;
     struct entry_header header;
     struct entry_cursor cursor;
@@ -69,12 +68,12 @@ struct run {
     struct lockstep_command call; /* for COMMAND_CALL: the command as the state machine sees it */
     uint64_t mark;                /* the `mark` field of the command's header */
     enum command_state state;
-    bool leaves_key; /* the session table must not record this command's idempotency key (Y34) */
+    bool leaves_key; /* the session table must not record this command's idempotency key */
     uint8_t *answer; /* space for the answer in the queue `answers`; NULL = no answer is wanted */
     size_t answer_bytes;
     uint32_t event_count;
     bool ended;         /* batch->next has returned NULL */
-    bool at_checkpoint; /* H3: the run ended after a checkpoint */
+    bool at_checkpoint; /* the run ended after a checkpoint */
     bool out_of_space;  /* the run ended because `answers` or `events` has no space */
 };
 
@@ -91,14 +90,14 @@ struct query_run {
 struct step_run {
     struct lockstep_call interface; /* must be first: the state machine gets a pointer to this member */
     bool streams_requests, streams_responses;
-    bool may_be_large;        /* no other large step is pending (SV21) */
-    bool is_pending;          /* SV9: chunks are still to be passed on */
+    bool may_be_large;        /* no other large step is pending */
+    bool is_pending;          /* H15: chunks are still to be passed on */
     raft_index index;         /* the last entry that the step has seen */
     struct step_chunk result; /* its offset is that of the next chunk */
     struct buffer responses;
     struct buffer resumption; /* holds the cursor and the filter of `result` */
     size_t complete_bytes;    /* size of the finished responses; the current one follows them */
-    size_t announced_bytes;   /* buffered bytes plus all later parts (SV22); 0 = the response has no parts */
+    size_t announced_bytes;   /* buffered bytes plus all later parts; 0 = the response has no parts */
     char text[STEP_TEXT_BYTES_MAX];
     uint32_t tag; /* of the query; only set in the large step */
 };
@@ -115,7 +114,7 @@ struct runner_tables {
     volatile bool are_changing; /* SSTables are being opened and closed; read by a signal handler */
     uint64_t file_bytes;        /* of all SSTables */
 
-    /* The last check of env.disk_read_bytes(), the call that made it, and where that call's credit ends (DK15). */
+    /* The last check of env.disk_read_bytes(), the call that made it, and where that call's credit ends. */
     uint64_t checked_ns, read_bytes, call, read_bytes_max;
 };
 
@@ -185,7 +184,7 @@ struct runner {
     bool has_refused_metric;
     bool has_pause_limit;        /* the memory limit is still set for a snapshot that pauses commands (X13) */
     log_position pause_position; /* see runner_pause_at() */
-    raft_index copied_index;     /* board->copied_index at the start of the run (J9) */
+    raft_index copied_index;     /* board->copied_index at the start of the run */
     struct run run;
     struct runner_tables tables;
     struct runner_profile profile;
@@ -194,7 +193,7 @@ struct runner {
     char refusal[sizeof RUNTIME_PLAIN + 16]; /* the error for a method call if there is no runtime */
     struct service_table *service;           /* NULL = the state machine has none */
     struct step_run step;                    /* later queries wait while this step is pending */
-    struct step_run large_step;              /* later queries may overtake this step (SV21) */
+    struct step_run large_step;              /* later queries may overtake this step */
     uint32_t unannounced;                    /* answers and status changes since the node was last woken */
 
     /* The replicated state besides the state machine. */
@@ -206,7 +205,7 @@ struct runner {
     uint64_t cluster_id;   /* of that configuration (E7) */
     uint32_t format_level; /* likewise, so it rises at the same entry on all replicas (U9) */
 
-    /* When the next snapshot is due (N1). */
+    /* When the next snapshot is due. */
     uint64_t bytes_since; /* bytes of entries that were applied since the last snapshot */
     uint64_t snapshot_ns; /* log time of the last snapshot, or of the first entry; 0 = there was neither */
     uint64_t saved_ns;    /* board->apply_ns at the last snapshot */
@@ -216,7 +215,7 @@ struct runner {
     _Atomic int frozen; /* enum frozen; release and acquire hand the members below over */
     bool machine_is_frozen;
     void *frozen_machine; /* from the state machine's snapshot_begin */
-    struct spool spool;   /* N6: the frozen state of a state machine without snapshot_begin */
+    struct spool spool;   /* the frozen state of a state machine without snapshot_begin */
     uint8_t *frozen_sessions;
     uint64_t frozen_sessions_bytes;
     struct {
@@ -250,10 +249,10 @@ static inline uint64_t runner_clock_ns(const struct runner *runner)
 void runner_log(struct runner *runner, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* Record on the board which function of the state machine is about to be called, or CALL_NONE after it has returned.
- * The node uses this to time out a call that hangs, and to attribute a crash (X9). */
+ * The node uses this to time out a call that hangs, and to attribute a crash. */
 void runner_enter(struct runner *runner, enum machine_call call);
 
-/* The state machine's hash; zero if hash() is not called (X8). */
+/* The state machine's hash; zero if hash() is not called. */
 struct lockstep_hash runner_state_hash(struct runner *runner);
 
 /* Report a fault to the node, and stop applying and answering (H4). This function returns, so callers must check
@@ -281,11 +280,11 @@ bool runner_readers_step(struct runner *runner, bool may_start);
 void runner_readers_close(struct runner *runner);
 
 /* calls.c; for the state machine thread */
-/* Check the state machine's service, and show it to the node (SV1). A failure stops the runner. */
+/* Check the state machine's service, and show it to the node. A failure stops the runner. */
 void runner_calls_start(struct runner *runner);
 void runner_calls_close(struct runner *runner);
 
-/* Fill run.call from the current command (SV2). false = this version has no such command, and *ret_refusal is the
+/* Fill run.call from the current command. false = this version has no such command, and *ret_refusal is the
  * answer. */
 bool runner_call_stage(struct runner *runner, struct reply *ret_refusal);
 
@@ -301,7 +300,7 @@ void runner_step_take_chunk(struct step_run *step, uint8_t *to, struct reply *re
 /* Forget the output of the current step, if there is one. */
 void runner_step_drop(struct step_run *step);
 
-/* If the pending step is large, make it `large_step` (SV21). Returns whether it was. */
+/* If the pending step is large, make it `large_step`. Returns whether it was. */
 bool runner_step_set_aside(struct runner *runner);
 
 /* events.c; for the state machine thread */
@@ -372,7 +371,7 @@ void runner_tables_take_offer(struct runner *runner);
 bool runner_memtable_is_flushed(const struct runner *runner);
 
 /* The current call has timed out. The map reports its reads only between operations, of which a few can take that long
- * on a slow disk. So check now, and return whether that was progress (DK15). Async-signal-safe. */
+ * on a slow disk. So check now, and return whether that was progress. Async-signal-safe. */
 bool runner_on_timeout(struct runner *runner);
 
 /* Show the memtable's size to the node, and begin or end a write stall. Call this between runs. */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* keys.h - remembers the idempotency keys of applied commands, from the oldest to the newest.
  * This is replicated state, and part of the sessions: sessions.c calls the table, and keeps the replies.
- * Thread: the state machine thread. Rule, defined in README.md: SV11 once-by-key. */
+ * Thread: the state machine thread. Rule, defined in README.md: E11 once-by-key. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_KEYS_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_KEYS_H
 

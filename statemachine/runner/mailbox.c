@@ -21,7 +21,7 @@ static bool mailbox_is_free(struct mailbox *box, uint64_t end)
     /* Ask to be woken when half of the queue is free, not after every record. */
     uint64_t half = box->position + box->capacity / 2;
 
-    /* The producer sets `wanted` and then reads head; the consumer moves head and then reads `wanted` (B2). All four
+    /* The producer sets `wanted` and then reads head; the consumer moves head and then reads `wanted`. All four
      * are seq_cst, so at least one side sees the other's store. */
     atomic_store(&box->counters->wanted, (end > half ? end : half) - box->capacity);
     box->seen = atomic_load(&box->counters->head);

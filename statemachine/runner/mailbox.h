@@ -5,7 +5,7 @@
  *      head                       tail
  *   |   |  record | record | record | free   | gap |     a record: {bytes u32, type u32, bytes, padding to 8}
  *
- * Rules, defined in ../README.md: B1 each record once and in order; B2 no lost wake-up; B3 garbage stays in bounds.
+ * Each record arrives once and in order, and no wake-up is lost. Garbage stays in bounds (H13 in ../README.md).
  * base/queue.h has records of a fixed size, which do not suit entries and replies.
  * Source: Lamport's ring with cached counters; the flag of a sleeping producer is like io_uring's NEED_WAKEUP. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_MAILBOX_H
@@ -68,7 +68,7 @@ static inline uint64_t mailbox_record_bytes(uint64_t bytes)
     return MAILBOX_RECORD_HEADER_BYTES + ((bytes + 7) & ~UINT64_C(7));
 }
 
-/* The header is atomic so that the consumer loads it exactly once, and uses the length that it has checked (B3). */
+/* The header is atomic so that the consumer loads it exactly once, and uses the length that it has checked (H13). */
 static inline _Atomic uint64_t *mailbox_header_at(const struct mailbox *box, uint64_t position)
 {
     return (_Atomic uint64_t *)(void *)(box->bytes + (position & (box->capacity - 1)));
@@ -146,7 +146,7 @@ static inline bool mailbox_peek(struct mailbox *box, struct mailbox_record *ret)
     if (box->seen - at > PREFETCH_AHEAD_BYTES) prefetch_to_read(ret->bytes);
 
     /* The producer may have written garbage. Neither the tail nor the record's length may lead outside the mailbox
-     * (B3). */
+     * (H13). */
     box->broken = box->seen - box->position > box->capacity || box->open > box->seen ||
                   mailbox_record_bytes(ret->count) > mailbox_to_end(box, at);
     return !box->broken;

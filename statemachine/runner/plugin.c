@@ -302,7 +302,7 @@ static const char *find_fault(const struct lockstep_machine *machine)
     return NULL;
 }
 
-/* Validate the service at load time with the checks that the node will apply later (SV1). */
+/* Validate the service at load time with the checks that the node will apply later. */
 static int plugin_check_service(const char *path, const struct lockstep_machine *machine, char *why,
                                 size_t why_capacity)
 {
@@ -444,7 +444,7 @@ static int load_copy(const struct version_file *file, const char *path, const ch
     return 0;
 }
 
-/* Load from a private copy in memory, so that rebuilding the file cannot affect a running process (M7). The
+/* Load from a private copy in memory, so that rebuilding the file cannot affect a running process. The
  * descriptor stays open on purpose: if its number were reused, dlopen() would mistake the next plugin for this one. */
 int plugin_load(const struct version_file *file, const char *path, const char *expected_name, struct plugin *ret,
                 char *why, size_t why_capacity)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* plugin.h - finds, reads, loads and checks a plugin, the shared object that contains a state machine.
- * Rule, defined in ../README.md: M7 private-copy. */
+ * The plugin is loaded from a copy in memory, so its file may be rebuilt while the node runs. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_PLUGIN_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_PLUGIN_H
 

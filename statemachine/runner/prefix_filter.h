@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* prefix_filter.h - a Bloom filter of the prefixes for which a stream waits. The runner writes the filter, and the
  * API server tests the names of events. Pure; any thread.
- * Rule, defined in server/api/README.md: SV7 events-wake. */
+ * A false positive only costs the stream a step. A false negative would lose a wake-up. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_PREFIX_FILTER_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_PREFIX_FILTER_H
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* profile.c - counts and times the calls of the state machine by method, and reports faults and slow calls (O13).
+/* profile.c - counts and times the calls of the state machine by method, and reports faults and slow calls.
  *
  * A command or a query is one call, unless the state machine divides it with host->end_call(), as the runtimes do for
  * the timers of a tick and the turns of entities.

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* profile.h - the calls of a state machine by method, on their way through the channel to the node (O13).
+/* profile.h - the calls of a state machine by method, on their way through the channel to the node.
  * None of this is replicated state: each process of the state machine begins with an empty table. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_PROFILE_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_PROFILE_H

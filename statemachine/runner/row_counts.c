@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* row_counts.c - counts the rows of a managed state in a dry run, and compares two such counts (U16).
+/* row_counts.c - counts the rows of a managed state in a dry run, and compares two such counts.
  *
  * The runner uses the methods of `lockstep list`, which the runtime of every release has. A table that does not know
  * its size is read page by page. Each page is a call of its own, so the call timeout does not depend on the size.

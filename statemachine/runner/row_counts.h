@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* row_counts.h - how many rows a managed state has. A dry run compares that before and after a conversion (U16). */
+/* row_counts.h - how many rows a managed state has. A dry run compares that before and after a conversion. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_ROW_COUNTS_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_ROW_COUNTS_H
 

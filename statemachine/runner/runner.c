@@ -20,14 +20,14 @@
  * A "run" is the work of one runner_work(): consecutive entries of the inbox, which apply() sees as a batch. A run ends
  *   - where the inbox has no further entry, after RUN_ENTRY_BYTES or RUN_NS, at the end that the node has set, or at
  *     a pause or a write stall;
- *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before an entry of an unknown type;
- *   - before a command if the longest possible reply would not fit into `answers` (H6). The node wakes this thread when
+ *   - after a checkpoint or an index that is a multiple of HASH_EVERY, or before an entry of an unknown type;
+ *   - before a command if the longest possible reply would not fit into `answers`. The node wakes this thread when
  *     there is space again;
- *   - before a command if the node has copied the mapped entries (J9);
- *   - before and after a command that is suspected of a fault (X3);
- *   - before a command, permanently, if the state machine has allocated too much in this entry (X14).
+ *   - before a command if the node has copied the mapped entries;
+ *   - before and after a command that is suspected of a fault;
+ *   - before a command, permanently, if the state machine has allocated too much in this entry.
  *
- * The rules H, M and E are defined in statemachine/README.md, and X, D and U in server/node/apply/README.md. */
+ * The rules H and E are defined in statemachine/README.md, and X, D and U in server/node/apply/README.md. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdarg.h>
@@ -113,7 +113,7 @@ static void machine_metric(void *context, const char *name, const char *type, ui
                name != NULL ? name : "NULL", type != NULL ? type : "NULL", METRICS_MAX);
 }
 
-/* Tell the node's watchdog that a long call is still making progress (X9). */
+/* Tell the node's watchdog that a long call is still making progress. */
 static void machine_progress(void *context)
 {
     board_count(&((struct runner *)context)->board->call_progress);
@@ -169,7 +169,7 @@ static void runner_publish_applied(struct runner *runner)
     board_set(&runner->board->applied_index, runner->base.index);
 }
 
-/* Publish when the state machine wants its next tick (M9). This counts as part of the call that changed the state,
+/* Publish when the state machine wants its next tick. This counts as part of the call that changed the state,
  * so a fault here is blamed on that call. */
 static void runner_publish_due(struct runner *runner)
 {
@@ -199,7 +199,7 @@ void runner_stop(struct runner *runner, enum fault_cause cause, int detail, cons
 /* --- entries --- */
 
 /* Point a RECORD_MAPPED_ENTRY at the entry: at the inbox if the node has copied the entry there, and otherwise at
- * the mapped log (J9). */
+ * the mapped log. */
 static void mapped_entry_find(struct runner *runner, struct mailbox_record *record)
 {
     uint64_t offset;
@@ -212,7 +212,7 @@ static void mapped_entry_find(struct runner *runner, struct mailbox_record *reco
     runner->run.has_mapped_entry = true;
 }
 
-/* Switch from the mapped log to the copies that the node has made (J9). The state machine may use a payload until
+/* Switch from the mapped log to the copies that the node has made. The state machine may use a payload until
  * apply() returns, so this only happens between two runs. */
 static void mapped_entries_leave(struct runner *runner)
 {
@@ -295,14 +295,14 @@ static bool enter_entry(struct runner *runner)
 }
 
 /* Whether hashes must be published after this entry even under load. Replicas end their runs at different entries,
- * so without fixed indexes they might never publish hashes that can be compared (H3). */
+ * so without fixed indexes they might never publish hashes that can be compared. */
 static bool is_hash_index(const struct runner *runner, raft_index index)
 {
     return index % HASH_EVERY == 0 || index == runner->setup.replay_goal;
 }
 
 /* Mix the log position and the sessions into the reply hash, so that diverged sessions are detected even if all
- * replies are equal (M6). */
+ * replies are equal (H11). */
 static void fold_entry(struct runner *runner)
 {
     const struct lockstep_hash before = runner->reply_hash;
@@ -313,7 +313,7 @@ static void fold_entry(struct runner *runner)
     runner->reply_hash = (struct lockstep_hash){hash.low64, hash.high64};
 }
 
-/* Start a new chain, which is equal on all replicas whatever they have replied before (D6). */
+/* Start a new chain, which is equal on all replicas whatever they have replied before. */
 static void reset_reply_hash(struct runner *runner, raft_index index)
 {
     const XXH128_hash_t seed = XXH3_128bits(&index, sizeof index);
@@ -334,7 +334,7 @@ static void leave_entry(struct runner *runner)
     run->in_entry = false;
 
     /* A checkpoint is the first entry in each second of log time. All replicas pick the same entries, so they have
-     * hashes to compare even when the log grows slowly (H3). */
+     * hashes to compare even when the log grows slowly. */
     run->at_checkpoint =
         runner->base.index != 0 && run->header.time_ns / CHECKPOINT_NS != runner->base.time_ns / CHECKPOINT_NS;
     run->spent_ns = runner_clock_ns(runner) - run->began_ns;
@@ -373,19 +373,19 @@ static bool reserve_command(struct runner *runner)
     if (!seek_command(runner)) return false;
 
     /* Stop permanently at the end that the node has set. Also stop if memory usage keeps growing in an entry where
-     * an earlier process ran out of memory, so that a successor can continue from here (X14). */
+     * an earlier process ran out of memory, so that a successor can continue from here. */
     runner->at_end = run->cursor.position == run->end_position ||
                      (run->header.index == runner->setup.leaky_index && runner->env.has_grown != NULL &&
                       runner->env.has_grown(runner->env.context));
     if (runner->at_end || run->cursor.position == runner->pause_position) return false;
 
-    /* A suspect must start a new batch, so that a fault can be attributed to that command alone (X3). */
+    /* A suspect must start a new batch, so that a fault can be attributed to that command alone. */
     if (run->cursor.position == runner->setup.suspects_first && runner->board->call == CALL_APPLY) return false;
 
-    /* The node is waiting for the runner to leave the mapped log, which can only happen between runs (J9). */
+    /* The node is waiting for the runner to leave the mapped log, which can only happen between runs. */
     if (runner->copied_index != runner->board->copied_index) return false;
 
-    /* A command cannot be undone, so secure the space for its output before applying it (H6). */
+    /* A command cannot be undone, so secure the space for its output before applying it. */
     run->out_of_space = !runner_events_have_space(runner);
     if (run->out_of_space) return false;
     if (run->cursor.position < run->answer_from) return true;
@@ -396,7 +396,7 @@ static bool reserve_command(struct runner *runner)
 
 /* --- apply, and the functions that the machine calls --- */
 
-/* Mix a reply into the reply hash (M6, H2). Each step is a bijection, so two hashes that have diverged stay
+/* Mix a reply into the reply hash (H11, H2). Each step is a bijection, so two hashes that have diverged stay
  * different. The runner's own answers contain only codes and numbers, so the hash does not depend on a release's
  * wording (U12).
  * code: 0 = OK; above 0 = REJECT; below 0 = an error from the sessions. */
@@ -450,7 +450,7 @@ static void answer_command(struct runner *runner, const struct reply *answer)
 }
 
 /* Look the current command's idempotency key up in the session table. Returns true if the key is new and the table
- * has space for it. Otherwise *ret is the original answer or an error (SV11). */
+ * has space for it. Otherwise *ret is the original answer or an error (E11). */
 static bool command_admit_key(struct runner *runner, struct reply *ret)
 {
     const struct lockstep_command *command = &runner->run.command;
@@ -528,7 +528,7 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
         run->leaves_key |= session_is_key(run->command.session);
 
     /* A runtime that is over its quota has no space to remember the rejection. The sessions do so instead, so that
-     * no late copy of the command is applied (Y34). */
+     * no late copy of the command is applied. */
     if (!run->leaves_key || (code == LOCKSTEP_OVER_QUOTA && command_admit_key(runner, &(struct reply){0})))
         sessions_answered(runner->sessions, run->command.session, run->command.seq, &answer);
     answer_command(runner, &answer);
@@ -611,7 +611,7 @@ static void skip_command(struct runner *runner, struct reply *ret)
 
 /* Whether the command's idempotency key is new. If not, *ret is the answer.
  *
- * Keys live in two places. A runtime may keep them in its own state (Y34), and the sessions keep the rest. The
+ * Keys live in two places. A runtime may keep them in its own state, and the sessions keep the rest. The
  * runtime is asked first, even about a skipped command, which may repeat a message that was already applied. */
 static bool command_has_new_key(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
 {
@@ -642,7 +642,7 @@ static bool command_has_new_key(struct runner *runner, const struct lockstep_com
 }
 
 /* Deduplicate a command. Returns true if it should be applied now; otherwise *ret is its answer. A command with
- * neither a session nor an idempotency key cannot be recognized again, and always counts as new (M1, SV11). */
+ * neither a session nor an idempotency key cannot be recognized again, and always counts as new (E10, E11). */
 static bool command_is_new(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
 {
     if (command->session == 0) return true;
@@ -651,7 +651,7 @@ static bool command_is_new(struct runner *runner, const struct lockstep_command 
 }
 
 /* Handle a command that is not for the state machine: a session command, a copy of an applied command, a skipped
- * command, or a call of an unknown method (M1). false = the state machine must apply it. */
+ * command, or a call of an unknown method (E10). false = the state machine must apply it. */
 static bool apply_in_runner(struct runner *runner)
 {
     const struct lockstep_command *command = &runner->run.command;
@@ -777,7 +777,7 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
     return run->command.kind == COMMAND_CALL ? &run->call : &run->command;
 }
 
-/* Whether peek() must show nothing, because looking at a payload may be what crashed the previous process (X3). That
+/* Whether peek() must show nothing, because looking at a payload may be what crashed the previous process. That
  * crash would otherwise be blamed on an earlier command. */
 static bool peek_is_hidden(const struct run *run)
 {
@@ -859,13 +859,13 @@ static void apply_run(struct runner *runner)
     if (runner->stopped) return;
 
     /* Publish the applied index before releasing the inbox. Otherwise the node could copy a mapped entry into space
-     * that is already free (J9). */
+     * that is already free. */
     runner_publish_applied(runner);
     if (mailbox_release(&runner->channel.inbox) || runner->setup.is_dry_run || runner->board->watched ||
         run->has_mapped_entry)
         runner->unannounced++;
 
-    /* Replicas can only compare hashes that were taken between two entries (H3). */
+    /* Replicas can only compare hashes that were taken between two entries. */
     bool hash_due = run->at_checkpoint || is_hash_index(runner, runner->base.index) || !has_entries(runner);
     if (hash_due && runner->base.index != before && !run->in_entry) runner_publish_hashes(runner);
 
@@ -875,7 +875,7 @@ static void apply_run(struct runner *runner)
 
     if (runner->parked) board_flag(runner, RUNNER_PARKED);
     if (runner->at_end) {
-        runner_memtable_publish(runner); /* the node decides on a spill as soon as it sees the flag (DK32) */
+        runner_memtable_publish(runner); /* the node decides on a spill as soon as it sees the flag */
         board_flag(runner, RUNNER_AT_END);
     }
 }
@@ -1012,7 +1012,7 @@ static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct r
     runner->readers.is_interrupted = false;
     runner_in_query = runner;
 
-    /* Do not spend time on a query that the client has already abandoned (H8). */
+    /* Do not spend time on a query that the client has already abandoned. */
     if (!reached || runner->board->abandoned[query.tag % CHANNEL_TAGS_MAX])
         ret->error = LOCKSTEP_EUNAVAILABLE;
     else if (query.kind == COMMAND_CALL)
@@ -1065,7 +1065,7 @@ static bool query_publish_next(struct runner *runner)
 }
 
 /* Claim space for the answer to a deferred query; NULL = not now. A chunk gets space only while `answers` is nearly
- * empty, so that small answers never queue up after many megabytes of chunks (SV21). */
+ * empty, so that small answers never queue up after many megabytes of chunks. */
 static uint8_t *deferred_claim_answer(struct runner *runner, bool is_chunk)
 {
     struct mailbox *answers = &runner->channel.answers;
@@ -1100,8 +1100,7 @@ static bool large_step_pass_chunk(struct runner *runner)
     return true;
 }
 
-/* Queries and commands share this thread, so without the limits a stream of slow queries would starve commands (H8,
- * SV9). */
+/* Queries and commands share this thread, so without the limits a stream of slow queries would starve commands. */
 bool runner_answer_queries(struct runner *runner)
 {
     const uint64_t began_ns = runner_clock_ns(runner);
@@ -1124,7 +1123,7 @@ static bool deferred_serve_some(struct runner *runner)
     return runner_readers_step(runner, may_start);
 }
 
-/* Open the state machine, and restore the snapshot as soon as the node has sent enough of it (X2). Called repeatedly
+/* Open the state machine, and restore the snapshot as soon as the node has sent enough of it. Called repeatedly
  * until the runner has started or stopped. */
 static void runner_start(struct runner *runner)
 {
@@ -1182,7 +1181,7 @@ static void runner_start(struct runner *runner)
     runner_wake_node(runner);
 }
 
-/* Collect the runtime's statistics in the channel, at the node's request (O8). */
+/* Collect the runtime's statistics in the channel, at the node's request. */
 static void runner_describe_application(struct runner *runner)
 {
     struct application *to = runner->channel.application;
@@ -1203,7 +1202,7 @@ static void runner_describe_application(struct runner *runner)
     runner->unannounced++;
 }
 
-/* Let the runtime check the next rows, and return whether any remain (DK17). Each step is a call of its own, so
+/* Let the runtime check the next rows, and return whether any remain (BG5). Each step is a call of its own, so
  * neither the call timeout nor the memory limit depends on the number of rows. */
 static bool runner_check_rows(struct runner *runner)
 {
@@ -1231,11 +1230,11 @@ static bool runner_check_rows(struct runner *runner)
 }
 
 /* Do the next part of what the leader's dry run wants to know, and return whether more remains. The counts come first,
- * because the operator may have to confirm them (U16). */
+ * because the operator may have to confirm them. */
 static bool runner_examine_state(struct runner *runner)
 {
     if (runner->board->counts_wanted && (runner->board->flags & RUNNER_COUNTED) == 0) {
-        /* Unlike a query, this call may wait for a cold disk (DK15). */
+        /* Unlike a query, this call may wait for a cold disk. */
         runner_enter(runner, CALL_RESTORE);
         const bool has_more = runner_count_rows(runner);
         runner_enter(runner, CALL_NONE);

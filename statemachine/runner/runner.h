@@ -3,10 +3,10 @@
  *
  * A runner knows only its state machine and its channel (channel.h). In the server, each runner has a dedicated
  * process (X1); tests and the kit call the runner directly. A runner starts once and never recovers: after a fault,
- * the node starts another one (X2).
+ * the node starts another one.
  *
  * Threads: the state machine thread calls runner_work(), and the snapshot writer thread calls runner_write().
- * Rules, defined in ../README.md: M1 applied-once; M2 outcomes; M6 comparable-hashes. */
+ * Rules, defined in ../README.md: E10 applied-once; H10 outcomes; H11 comparable-hashes. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_RUNNER_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_RUNNER_H
 
@@ -57,11 +57,11 @@ struct runner_env {
     /* Whether there is enough free memory to triple the state (X11). State machine thread only. May be NULL. */
     bool (*has_memory)(void *context);
 
-    /* Whether memory usage has grown substantially since the first call (X14). State machine thread only. May be
+    /* Whether memory usage has grown substantially since the first call. State machine thread only. May be
      * NULL. */
     bool (*has_grown)(void *context);
 
-    /* The address of this offset in a read-only mapping of data.mdb (J9). Only on the state machine thread. May be
+    /* The address of this offset in a read-only mapping of data.mdb. Only on the state machine thread. May be
      * NULL. */
     const uint8_t *(*log_at)(void *context, uint64_t offset);
 
@@ -69,7 +69,7 @@ struct runner_env {
     const struct disk *disk;
     const char *state_directory;
 
-    /* How much the calling thread has read from the disk, not counting the page cache (DK15). May be NULL. */
+    /* How much the calling thread has read from the disk, not counting the page cache. May be NULL. */
     uint64_t (*disk_read_bytes)(void *context);
 
     /* Terminate the process, because the map has failed; the fault is on the board. If this is NULL, the current call

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_table.h - a state machine's service as lockstep knows it: the methods, checked against the descriptors. A
- * runner encodes the service, and its node reads these bytes as input (X1). Any thread; a table never changes.
- * Rule, defined in ../README.md: SV1 table-from-the-runner. */
+ * runner encodes the service, and its node reads these bytes as input (X1). Any thread; a table never changes. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_SERVICE_TABLE_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_SERVICE_TABLE_H
 

@@ -10,7 +10,7 @@
  *   replies  | oldest ... | {session, seq, code, index, position, bytes} | newest |     the last replies_bytes of them
  *
  * Rules, defined in README.md: E1 unique-ids; E2 window; E3 seen-outlives-the-reply; E4 expiry; E5 no-eviction; E6
- * equal-bytes; E7 end-of-an-incarnation; E8 private-sessions; E9 session-quota; SV11 once-by-key.
+ * equal-bytes; E7 end-of-an-incarnation; E8 private-sessions; E9 session-quota; E11 once-by-key.
  * Source: Raft thesis 6.3; RIFL (Lee et al., SOSP 2015). */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_SESSIONS_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_SESSIONS_H
@@ -56,7 +56,7 @@ static inline uint64_t session_id(uint64_t cluster_id, log_position position)
     return ((cluster_id | UINT64_C(1) << 62) ^ position) & ~(UINT64_C(1) << 63);
 }
 
-/* hash_key  a secret, so that no client can choose ids or seqs that share a bucket (M10). No result depends on it.
+/* hash_key  a secret, so that no client can choose ids or seqs that share a bucket (H12). No result depends on it.
  * Errors  EINVAL: a limit is out of range; ENOMEM.
  * Allocates memory for sessions_max sessions and replies_bytes of replies, with their hash buckets: 98 MiB for
  * 65,536 sessions and 64 MiB; and 56 MiB for 1,048,576 keys. The system provides each page on first use. */

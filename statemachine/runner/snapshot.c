@@ -25,7 +25,7 @@
  *   memtable     records as in storage/lsm/record.h; none if the snapshot flushes them
  *
  * Sections consist of runs, because the size of the state machine's state is not known in advance.
- * Rules, defined in ../README.md: N1 when-due; N2 content; N4 checked-input; N6 spooled. */
+ * Rule, defined in ../README.md: N4 checked-input. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -155,7 +155,7 @@ bool runner_snapshot_after(struct runner *runner, const struct entry_header *hea
     bool is_old =
         runner->setup.snapshot_age_ns != 0 && header->time_ns - runner->snapshot_ns >= runner->setup.snapshot_age_ns;
 
-    /* Also bound the time that a replay would take, because a few small commands can be expensive to apply (N1). */
+    /* Also bound the time that a replay would take, because a few small commands can be expensive to apply. */
     const struct channel_board *board = runner->board;
     uint64_t unsaved_ns = board->apply_ns - runner->saved_ns + runner->run.spent_ns;
     bool is_overdue = board->snapshot_overdue_ns != 0 && unsaved_ns >= board->snapshot_overdue_ns;
@@ -164,7 +164,7 @@ bool runner_snapshot_after(struct runner *runner, const struct entry_header *hea
         header->type == ENTRY_SNAPSHOT || is_old || is_overdue || runner->bytes_since >= board->snapshot_interval;
 
     /* The next entry crashed an earlier runner and may do so again. If the replay up to here was slow, save the
-     * state now, so that the next runner does not have to repeat that replay (N7). */
+     * state now, so that the next runner does not have to repeat that replay. */
     bool precedes_suspect =
         header->index == runner->setup.snapshot_index && unsaved_ns >= runner->setup.snapshot_worth_ns;
     runner->snapshot_due = runner->setup.snapshot_after_bytes != 0 && !snapshot_is_in_progress(runner) &&
@@ -203,7 +203,7 @@ static void frozen_hand_over(struct runner *runner)
 #define MAP_WRITE_FAILED      "out of memory while writing the map"
 
 /* The writer that snapshot_write() gets if the state machine has no snapshot_begin(). It buffers the output in
- * memory, so that commands do not wait for the disk or the network (N6). */
+ * memory, so that commands do not wait for the disk or the network. */
 struct spooler {
     struct lockstep_writer interface; /* must be first: the state machine gets a pointer to this member */
     struct runner *runner;
@@ -224,7 +224,7 @@ static int spooler_write(struct lockstep_writer *writer, const void *bytes, size
             "out of memory while buffering the output of snapshot_write(); give the node's host more memory";
     if (spooler->failure != NULL) return LOCKSTEP_ENOMEM;
 
-    /* Restart the node's call timeout every 64 KiB, so that only a stalled snapshot_write() times out (X9). */
+    /* Restart the node's call timeout every 64 KiB, so that only a stalled snapshot_write() times out. */
     if (spooler->bytes % RUN_BYTES_MAX + count >= RUN_BYTES_MAX) runner_enter(runner, CALL_SNAPSHOT);
     spooler->bytes += count;
     return 0;
@@ -254,7 +254,7 @@ static const char *freeze_machine(struct runner *runner)
 }
 
 /* Preserve the map for the writer thread. Only a snapshot for the disk flushes. Any other carries the memtable, and
- * its reader opens the same SSTables (DK13). Returns NULL on success, or the reason for the failure. */
+ * its reader opens the same SSTables. Returns NULL on success, or the reason for the failure. */
 static const char *freeze_map(struct runner *runner)
 {
     struct state_begin *begin = &runner->frozen_info.begin;
@@ -390,7 +390,7 @@ struct sink {
 static_assert((int)RUN_BYTES_MAX <= (int)CHANNEL_STATE_BYTES_MAX, "a run fits into a record");
 
 /* Send a record to the node, waiting for space. writer_steps is even during the wait, so that the node does not
- * count the wait against the state machine (X9). */
+ * count the wait against the state machine. */
 static void state_put(struct runner *runner, enum record_type type, const void *bytes, size_t count)
 {
     runner->board->writer_steps++;
@@ -588,7 +588,7 @@ static bool source_refill(struct source *source)
     struct mailbox *inbox = &runner->channel.inbox;
     if (mailbox_release(inbox)) runner->env.wake_node(runner->env.context);
 
-    /* Waiting for the node must not count against the state machine's call timeout (X9). */
+    /* Waiting for the node must not count against the state machine's call timeout. */
     runner_enter(runner, CALL_NONE);
     while (!mailbox_peek(inbox, &record) && !inbox->broken) runner->env.wait(runner->env.context, RUNNER_MACHINE);
     runner_enter(runner, CALL_RESTORE);

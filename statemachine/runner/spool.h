@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* spool.h - holds a snapshot in memory, from snapshot_write() until the writer thread has passed the bytes on (N6).
+/* spool.h - holds a snapshot in memory, from snapshot_write() until the writer thread has passed the bytes on.
  * A spool grows without copying, and gives its memory back to the system as it is emptied. It is not thread-safe. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_SPOOL_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_SPOOL_H

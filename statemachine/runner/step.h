@@ -6,8 +6,7 @@
  * The responses are gRPC messages, each with its prefix. If they exceed STEP_CHUNK_BYTES_MAX, they come in several
  * answers, all but the last with reply.is_partial. A state machine that starts again begins at offset 0 again, or
  * else the answer is EUNAVAILABLE.
- * Rules, defined in ../README.md: SV6 a-stream-is-a-repeated-query; SV8 never-backwards; SV9 large-responses; SV21
- * large-steps-are-overtaken; SV22 responses-in-parts. */
+ * Rules, defined in ../README.md: H14 never-backwards; H15 large-responses. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_STEP_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_STEP_H
 
@@ -18,7 +17,7 @@
 
 enum {
     STEP_CHUNK_BYTES_MAX = 512 << 10,
-    STEP_LARGE_BYTES = 8 << 20, /* SV21: a step with more responses is large */
+    STEP_LARGE_BYTES = 8 << 20, /* a step with more responses is large */
     STEP_TEXT_BYTES_MAX = LOCKSTEP_EVENT_NAME_BYTES_MAX,
     STEP_PREFIX_BYTES = 5 /* of a response: a zero, and the length in four bytes, big-endian */
 };
@@ -28,7 +27,7 @@ struct step {
     struct lockstep_bytes path, cursor, node, request;
     bool has_request;
     bool is_large;       /* the step was postponed before */
-    uint32_t rest_bytes; /* SV22: from the previous step's chunk */
+    uint32_t rest_bytes; /* of a response in parts, from the previous step's chunk */
     uint64_t age_ns;
     uint64_t origin; /* from the previous step's chunk; 0 = this is the first step */
 };
@@ -39,13 +38,13 @@ enum step_next {
     STEP_NEXT_WITH_REQUEST,
     STEP_NEXT_AT_ONCE,
     STEP_NEXT_AFTER_EVENT,
-    STEP_NEXT_POSTPONED, /* SV21: ask for the same step again, when the other large step is done */
+    STEP_NEXT_POSTPONED, /* ask for the same step again, when the other large step is done */
 };
 
 /* A slice of a step's output. The last chunk also says whether and how the call continues. */
 struct step_chunk {
     uint32_t offset, total_bytes; /* of the responses */
-    uint32_t rest_bytes;          /* SV22: of the response, for later steps */
+    uint32_t rest_bytes;          /* of the response, for later steps */
     struct lockstep_bytes responses;
     /* The other members count only in the last chunk. */
     int32_t status;  /* 0, or the call ends with this status and `text` */

@@ -6,7 +6,7 @@
  * result of a flush: only then is the flushed memtable freed, or merged back.
  *
  * Thread: the state machine thread. Owns: the map.
- * Rules, defined in ../map/README.md: DK13 upgrade-shares-SSTables; DK15 cold-is-not-hung; DK20 disk-is-no-command. */
+ * Rule, defined in storage/lsm/README.md: DK20 disk-is-no-command. */
 #include <string.h>
 
 #include "base/crc32c.h"
@@ -50,7 +50,7 @@ void runner_on_bus_error(struct runner *runner, const void *address)
 /* --- slow SSTables --- */
 
 /* Report progress if the current call has read from the disk since the last check. An endless loop may read forever,
- * so a call gets credit only for as many bytes as all SSTables have, and a query gets none (DK15). */
+ * so a call gets credit only for as many bytes as all SSTables have, and a query gets none. */
 static void runner_tables_note_progress(void *context)
 {
     struct runner *runner = context;

@@ -327,7 +327,7 @@ int backup_fetch_create(struct backup_fetch *f, bool is_stale, const struct back
         rc = backup_fetch_whole(f, &head, target, ret);
     }
 
-    /* A stale backup may lack acknowledged commands, and must not reset the reported backup age (BK5). */
+    /* A stale backup may lack acknowledged commands, and must not reset the reported backup age. */
     if (rc == 0 && !is_stale) backup_fetch_done(f);
     return rc;
 }

@@ -103,7 +103,7 @@ int backup_fetch_file(struct backup_fetch *fetch, const struct version_id *id, s
 int backup_fetch_whole(struct backup_fetch *fetch, const struct backup_head *head, const struct backup_target *target,
                        struct backup_summary *ret);
 
-/* BK5: tell the cluster that the backup is durable up to fetch->newest. A failure only leaves `status` outdated. */
+/* Tell the cluster that the backup is durable up to fetch->newest. A failure only leaves `status` outdated. */
 void backup_fetch_done(struct backup_fetch *fetch);
 
 /* Run all steps of a single backup. If the snapshot is replaced, a backup to a file is retried a few times. */

@@ -164,7 +164,7 @@ bool backup_follow_is_whole(const struct backup_follow *f)
     return follow_base(f) != NULL;
 }
 
-/* Tell the cluster that the backup is up to date, but only if the backup can be restored (BK5). */
+/* Tell the cluster that the backup is up to date, but only if the backup can be restored. */
 static void follow_report(struct backup_follow *f, char *why, size_t why_capacity)
 {
     struct backup_fetch fetch = f->fetch;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* boot.h - the file `boot`: it lists the starts of this directory, and says which data.mdb and journal belong to them.
  * J3: a start writes this file first.
- * I3: data.mdb must name the start in `boot` or `stored`, and each frame a start that this file knows.
+ * J14: data.mdb must name the start in `boot` or `stored`, and each frame a start that this file knows.
  * Thread: the opener's, or the inspector's. */
 #ifndef LOCKSTEP_STORAGE_DIRECTORY_BOOT_H
 #define LOCKSTEP_STORAGE_DIRECTORY_BOOT_H

@@ -2,7 +2,7 @@
 /* identity.h - the identity of a data directory: its lock, its member id, its bootstrap record.
  * I1: the member id, 64 random bits, is durable before use.
  * I2: the bootstrap record is missing (IDENTITY_FRESH), then pending, then complete and final.
- * I3: opening rejects a locked, foreign or newer directory.
+ * J14: opening rejects a locked, foreign or newer directory.
  * Files: `lock`, `identity` (a checksummed record, stored twice, replaced by rename + directory flush). Thread: loop,
  * at start. */
 #ifndef LOCKSTEP_STORAGE_DIRECTORY_IDENTITY_H

@@ -77,7 +77,7 @@ const struct inspect_issue *inspect_issues(const struct inspection *inspection, 
 int inspect_verify(struct inspection *inspection);
 /* Check only the SSTables. ENOMEM. */
 int inspect_verify_tables(struct inspection *inspection);
-/* Check the files of view->versions. inspect_verify() leaves them out, because a node starts without them (U5). */
+/* Check the files of view->versions. inspect_verify() leaves them out, because a node starts without them. */
 void inspect_verify_versions(struct inspection *inspection);
 /* Read and check a version's file, as version_file_read() does. */
 int inspect_version(struct inspection *inspection, const struct version_id *id, struct version_file *ret);

@@ -33,7 +33,7 @@ int storage_read(struct storage_reader *reader, raft_index index, const uint8_t 
                  struct entry_header *ret_header);
 
 enum { STORAGE_RANGE_ENTRIES_MAX = 4096 };
-/* How long a state machine or a peer may read a range in place. LMDB cannot reuse pages freed in that time (J9). */
+/* How long a state machine or a peer may read a range in place. LMDB cannot reuse pages freed in that time. */
 #define STORAGE_RANGE_NS UINT64_C(1000000000)
 
 /* Consecutive entries, each at its own place in LMDB's map. */

@@ -284,7 +284,7 @@ static int evidence_collect(struct replay *r, struct evidence *ret)
 }
 
 /* Reject a directory in which one file was replaced with an older copy, and so has forgotten promises. Each of the
- * three files is checked against what another file knows about it (I3). */
+ * three files is checked against what another file knows about it (J14). */
 static int times_check(struct replay *r, const struct evidence *evidence)
 {
     /* A start is recorded in `boot` before it writes a frame. An unknown start therefore means that `boot` is too

@@ -40,7 +40,7 @@ struct recovery {
 
 /* Replay the journal after state->checkpoint on top of data.mdb, as txn shows it. stored: the last entry in data.mdb.
  * If state->snapshot ends after that entry (J7), the result has only the entries that follow the snapshot.
- * boot        the directory's starts: a frame of any other start is rejected (I3). NULL: the file `boot` cannot be read
+ * boot        the directory's starts: a frame of any other start is rejected (J14). NULL: `boot` cannot be read
  * power_lost  the host went down before frames were flushed: the first unreadable frame ends the journal, even if
  *             frames follow. Where data.mdb contradicts an older frame, data.mdb is right
  * why         on error a message for the user that names the corruption

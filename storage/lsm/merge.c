@@ -114,7 +114,7 @@ int lsm_merge_next(struct lsm_merge *merge, struct lsm_merged *ret)
     int rc = merge_load_heads(merge);
     if (rc != 0 || merge->order_count == 0) return rc;
 
-    /* Follow the key's history. It is added exactly when it does not exist (DK7). */
+    /* Follow the key's history. It is added exactly when it does not exist. */
     struct merge_input *newest = merge->order[0];
     const bool existed = newest->head.record->weight != LSM_ADDED;
     bool exists = existed;

@@ -488,7 +488,7 @@ static int reader_large_pair(struct sstable *table, const struct lsm_record *rec
     int rc = reader_view(table, &table->others, stub.offset, bytes, &view);
     if (rc != 0) return rc;
 
-    /* One read from the disk, instead of a page fault with a read for every page (DK6). */
+    /* One read from the disk, instead of a page fault with a read for every page. */
     if (table->mapping != NULL && bytes > PAGE_BYTES) table->disk->read_ahead(view, bytes);
     if (table->mapping != NULL) reader_read_ahead(table, &table->pair_scan, stub.offset, bytes);
 

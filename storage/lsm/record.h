@@ -3,7 +3,7 @@
  *
  *   a record in a stream   struct lsm_record, struct pair with key and value, zeros up to a multiple of 4 bytes
  *
- * Records are ordered by keyspace, and then by key. Rules, defined in README.md: DK7 weights. */
+ * Records are ordered by keyspace, and then by key. */
 #ifndef LOCKSTEP_STORAGE_LSM_RECORD_H
 #define LOCKSTEP_STORAGE_LSM_RECORD_H
 
@@ -144,7 +144,7 @@ static inline struct tree_totals lsm_totals_sum(const struct lsm_totals *totals)
     return sum;
 }
 
-/* The totals of one pair, with the same hash as in a tree (MS4). */
+/* The totals of one pair, with the same hash as in a tree. */
 struct tree_totals lsm_pair_totals(const struct pair *pair);
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* sstable.h - writes and reads an SSTable: an immutable file of sorted records, DIRECTORY/ID.sst. See format.h.
  * Thread: one at a time for each writer or reader. A file may have any number of readers.
- * Rules, defined in README.md: DK5 hash-index; DK6 large-values-apart; DK7 weights. */
+ * Rule, defined in README.md: DK5 hash-index. */
 #ifndef LOCKSTEP_STORAGE_LSM_SSTABLE_H
 #define LOCKSTEP_STORAGE_LSM_SSTABLE_H
 

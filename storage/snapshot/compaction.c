@@ -4,7 +4,7 @@
  *
  * Several compactions run at a time, each on its own range of adjacent tables. The smallest advances first, because it
  * frees slots of the manifest soonest. But every flush obliges each of them to a share of its work, and the next flush
- * waits for that "backlog" (DK9). So a large compaction neither starves, nor makes anybody wait for all of it.
+ * waits for that "backlog". So a large compaction neither starves, nor makes anybody wait for all of it.
  * Source: Sears and Ramakrishnan, "bLSM: a general purpose log structured merge tree" (2012), section 4.
  *
  * The log thread puts a finished output into force. The inputs may be gone from the manifest by then, for example
@@ -89,7 +89,7 @@ bool storage_manifest_has_garbage(const struct manifest *manifest)
     return compaction_garbage_bytes(manifest) > 0;
 }
 
-/* --- back-pressure (DK9) --- */
+/* --- back-pressure --- */
 
 /* What the compaction must read before the next flush. */
 static uint64_t compaction_backlog_bytes(const struct table_compaction *c)

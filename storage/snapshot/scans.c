@@ -130,7 +130,7 @@ bool storage_tables_check_step(struct storage *s, uint64_t now_ns)
     return true;
 }
 
-/* --- reading ahead (DK15) --- */
+/* --- reading ahead --- */
 
 /* Open the next extent of the current visit. false = the visit is over, or the file has been compacted.
  * Every lookup reads the hash indexes, so those come first. Newer tables have the keys that were used last. */

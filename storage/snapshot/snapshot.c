@@ -20,7 +20,7 @@
  * - Compaction erases a bounded number of entries in a transaction, which also moves the base. The base never passes
  *   the newest snapshot. `keep_bytes` of entries before the snapshot stay, for peers that are slightly behind, but none
  *   that is older than the snapshot by more than `keep_ns` of log time, or that has expired. Readers can delay
- *   compaction (J10).
+ *   compaction.
  * - An install moves the base forward in one step; the entries below are erased later.
  * - base_index is stored before the transaction commits, so a reader that misses an entry can see why.
  * - While the newest snapshot is corrupt, no entry is removed. The next snapshot replaces it, even one of the same
@@ -760,7 +760,7 @@ struct compaction {
     bool leaves_entries; /* the base has jumped over entries that are not erased yet */
 };
 
-/* Whether a reader still needs the first entry of the log, and the log is within the budget for readers (J10). */
+/* Whether a reader still needs the first entry of the log, and the log is within the budget for readers. */
 static bool compaction_must_wait(const struct storage *s, const struct table_state *table)
 {
     uint64_t budget_bytes = s->shared.retain_bytes;

@@ -59,7 +59,7 @@ bool storage_snapshot_busy(const struct storage *storage);
  * apply only within the disk budget (J11). Any thread. */
 void storage_keep_more(struct storage *storage, uint64_t bytes);
 
-/* J10: compaction stops at entry `index`, unless the log is larger than budget_bytes plus the bytes of
+/* Compaction stops at entry `index`, unless the log is larger than budget_bytes plus the bytes of
  * storage_keep_more(), or a later entry is corrupt. It continues when the index rises. UINT64_MAX = no limit. Loop. */
 void storage_retain(struct storage *storage, raft_index index, uint64_t budget_bytes);
 
@@ -81,7 +81,7 @@ enum storage_which { STORAGE_SNAPSHOT_NEWEST, STORAGE_SNAPSHOT_INCOMING, STORAGE
 int storage_chunk_read(struct storage_reader *reader, enum storage_which which, uint64_t offset,
                        struct storage_snapshot *ret_snapshot, void *to, size_t *ret_count);
 
-/* J10: a snapshot that stays readable after a newer one has replaced it. The pin is an open file, so the space is freed
+/* A snapshot that stays readable after a newer one has replaced it. The pin is an open file, so the space is freed
  * when the pin is closed or the process exits. One thread. */
 struct storage_pin {
     struct snapshot_file *file; /* NULL = closed */

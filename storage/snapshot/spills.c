@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* spills.c - merges the SSTables that were spilled within one log entry (DK32 in server/node/apply/README.md).
+/* spills.c - merges the SSTables that were spilled within one log entry.
  * Thread: the one that takes snapshots.
  *
  * Compaction sees only the manifest in force, and spills come into force after their entry. Unmerged, they would fill

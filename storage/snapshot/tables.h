@@ -6,7 +6,7 @@
  *   transfer    one table with all pairs of the incoming snapshot ──> in force together with that snapshot
  *
  * Files are reference counted. A "pinned" manifest holds a reference to each of its files.
- * Thread: any, unless a section names one. Rules, defined in ../README.md: DK4 node-writes; DK9 write-stall. */
+ * Thread: any, unless a section names one. Rule, defined in ../lsm/README.md: DK4 node-writes. */
 #ifndef LOCKSTEP_STORAGE_SNAPSHOT_TABLES_H
 #define LOCKSTEP_STORAGE_SNAPSHOT_TABLES_H
 
@@ -24,9 +24,9 @@ struct storage_tables_status {
     uint64_t corrupt_id;                                           /* the newest corrupt file in force; 0 = none */
     bool is_inaccessible;                                          /* that file cannot even be opened */
     bool compaction_full;                                          /* a compaction is due, but lacks disk space */
-    bool delays_flushes;                                           /* compaction must catch up first (DK9) */
+    bool delays_flushes;                                           /* compaction must catch up first */
     bool is_compacting;                                            /* so the next flush may cause a backlog */
-    uint32_t backlog_steps; /* what is left of the last flush's backlog, from TABLES_BACKLOG_STEPS down to 0 (DK9) */
+    uint32_t backlog_steps; /* what is left of the last flush's backlog, from TABLES_BACKLOG_STEPS down to 0 */
 };
 
 /* --- pins --- */
@@ -86,13 +86,13 @@ int storage_flush_finish(struct storage *storage, const struct lsm_sums *sums, c
 /* Sleeps this long. Returns false if the caller must abandon its work. */
 typedef bool storage_pause(void *context, uint64_t ns);
 
-/* After storage_flush_finish() of a spill (DK32): merge the newest tables of its pinned manifest, if that is due. The
+/* After storage_flush_finish() of a spill: merge the newest tables of its pinned manifest, if that is due. The
  * pairs and the generation stay. Takes long. After a failure, the manifest is unchanged. */
 void storage_spills_merge(struct storage *storage, struct manifest *pin, storage_pause *pause, void *context);
 
 /* Do a short step of deleting, checking, compacting or reading ahead. Returns the ns until the next step is due;
  * UINT64_MAX = when STORAGE_SNAPSHOTS is woken.
- * cache_bytes  how much to read ahead after the start (DK15); may rise from call to call */
+ * cache_bytes  how much to read ahead after the start; may rise from call to call */
 uint64_t storage_tables_work(struct storage *storage, uint64_t cache_bytes, uint64_t now_ns);
 
 /* Report that reads of the SSTables miss the page cache. If all of them fit in `cache_bytes`, they are read ahead

@@ -28,7 +28,7 @@ struct table_compaction {
     bool is_full;
     uint64_t began_ns; /* by the wall clock */
     uint64_t output_id;
-    uint64_t total_bytes, due_bytes; /* to read: at most in all, and before the next flush (DK9) */
+    uint64_t total_bytes, due_bytes; /* to read: at most in all, and before the next flush */
     struct lsm_compaction_progress progress;
 };
 
@@ -132,7 +132,7 @@ bool storage_compaction_apply(const struct table_compaction *compaction, struct 
 /* Whether the tables hold overwritten or deleted data. */
 bool storage_manifest_has_garbage(const struct manifest *manifest);
 
-/* Oblige each running compaction to its share of work for a flush (DK9).
+/* Oblige each running compaction to its share of work for a flush.
  * next  the manifest after that flush, whose last table is the new one
  * Thread: the one that takes snapshots. */
 void storage_compactions_charge(struct storage *storage, const struct manifest *next);

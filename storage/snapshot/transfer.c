@@ -45,7 +45,7 @@ bool storage_needs_pinned_space(struct storage *s)
 
     const uint64_t replaced_bytes = tables.disk_bytes - tables.bytes;
     if (!tables.compaction_full || replaced_bytes == 0) return false;
-    if (tables.count == MANIFEST_TABLES_MAX) return true; /* flushes wait for any compaction (DK9) */
+    if (tables.count == MANIFEST_TABLES_MAX) return true; /* flushes wait for any compaction */
 
     pthread_mutex_lock(&s->shared.newest_lock);
     const uint64_t output_bytes = sstable_estimate_bytes(lsm_totals_sum(&s->tables.newest.state));

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_channel.c - the node's end of a channel, while the machine overwrites the shared memory (B3). The input chooses
+/* fuzz_channel.c - the node's end of a channel, while the machine overwrites the shared memory (H13). The input chooses
  * among honest steps of the runner, wild writes, and steps of the node. Every range that the node gets must lie within
  * its mailbox, and reading must come to an end. The mailboxes are tiny, so that the writes hit headers and gaps. */
 #include <string.h>

@@ -73,7 +73,7 @@ static bool server_is_busy(void)
     return call == NULL || (call->method != &method_watch && call->entity_watch == NULL && !method_call_waits(call));
 }
 
-/* HE1: the machine's own reader finds the type or the queue that the path names. The fake node has neither refusals nor events. */
+/* F16: the machine's own reader finds the type or the queue that the path names. The fake node has neither refusals nor events. */
 static void resource_check(const uint8_t *bytes, size_t count, struct slice reply)
 {
     struct http1_request request;

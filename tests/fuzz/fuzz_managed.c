@@ -186,7 +186,7 @@ static void check_frozen(void)
     lk_assert(comparison.left.count == 0);
 }
 
-/* MS4: the part of the machine's hash that is not from the model's pairs. It may change only with the quota. */
+/* The part of the machine's hash that is not from the model's pairs. It may change only with the quota. */
 static struct lockstep_hash hash_of_quota(void)
 {
     struct lockstep_hash hash = direct_hash(&machine);
@@ -311,7 +311,7 @@ static int play_apply(struct lockstep_state *state, struct lockstep_bytes comman
         case '!': is_refused = true; break;
         }
         if (strchr("pdPDr", step) != NULL) check_tree();
-        check_value(kept, kept_value); /* MS3: even if the key has changed since */
+        check_value(kept, kept_value); /* a value stays valid even if the key has changed since */
     }
     return is_refused;
 }

@@ -63,7 +63,7 @@ struct cluster_options {
     enum cluster_version version;   /* the configured file; 0 = CLUSTER_V1 */
     bool bootstraps_at_once;        /* NODE_INIT_AT_ONCE */
     bool is_not_frozen;             /* snapshot_write() reads the live state */
-    enum cluster_version spools_from; /* N6: this version and later ones have no snapshot_begin(); 0 = all have it */
+    enum cluster_version spools_from; /* this version and later ones have no snapshot_begin(); 0 = all have it */
     uint64_t spool_ns;                /* how long snapshot_write() of those versions takes */
     bool stops_on_fault;              /* X5 */
     bool trusts_file_only; /* I4: else raft.trusted_peers names all nodes, in place of files that are kept current */
@@ -246,7 +246,7 @@ void cluster_machine_fault(struct cluster *cluster, unsigned i, struct cluster_f
 void cluster_machine_kill(struct cluster *cluster, unsigned i);
 /* Let node i run this build, from its next start on. */
 void cluster_build_install(struct cluster *cluster, unsigned i, struct node_build build);
-/* Set the configured file of node i from its next start on, and whether that file substitutes for CLUSTER_V1 (U7). */
+/* Set the configured file of node i from its next start on, and whether that file substitutes for CLUSTER_V1. */
 void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool substitutes);
 const struct version_file *cluster_version_file(const struct cluster *cluster, enum cluster_version version);
 /* The text of the newest answer with ESKIPPED or EMACHINE. */

@@ -75,7 +75,7 @@ uint8_t *direct_frozen_bytes(struct direct *direct, void *frozen, size_t *ret_by
 int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, size_t chunk);
 
 /* Call a method of the machine's runtime, as a command or a query, and return the code. The reply is the response or an Error.
- * Y34: a repeated idempotency key is answered as the runner does. */
+ * A repeated idempotency key is answered as the runner does. */
 int32_t direct_request(struct direct *direct, enum pb_kind kind, struct slice request);
 /* The same for the struct of the method's request. */
 int32_t direct_method(struct direct *direct, enum pb_kind kind, const void *request);

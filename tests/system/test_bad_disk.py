@@ -80,7 +80,7 @@ class BadDisks(Case):
             load.wait_acknowledged(100)
         self.judge(cluster, load)
 
-    def test_a_leader_whose_disk_is_slow_hands_over(self):  # X10
+    def test_a_leader_whose_disk_is_slow_hands_over(self):
         cluster = self.make()
         with self.load(cluster) as load:
             load.wait_acknowledged(100)

@@ -737,7 +737,7 @@ class Halted(Upgrade):
             entity = json.loads(self.ask("show", address, "-o", "json"))
             self.assertEqual(int(entity["fields"]["cents"]), cents)
 
-    def test_a_substitute_with_another_snapshot_format_is_rejected(self):  # U7
+    def test_a_substitute_with_another_snapshot_format_is_rejected(self):
         old_plugin = self.old.build / "kv.so"
         self.start(old_plugin)
         old_sha256 = hashlib.sha256(old_plugin.read_bytes()).hexdigest()
@@ -748,7 +748,7 @@ class Halted(Upgrade):
         self.assertEqual(self.node.wait_exit(), 2, self.node.tail())
         self.assertIn("build the substitute with that release", self.node.tail())
 
-    def test_the_dry_run_sees_pending_work_that_is_in_no_snapshot(self):  # MS15
+    def test_the_dry_run_sees_pending_work_that_is_in_no_snapshot(self):
         source = (settings.SOURCE / "tests/system/pending.c").read_text()
         self.start(self.build(self.old, "new.c", source))
         self.assertEqual(self.node.write(b"job").code, 0)
@@ -760,7 +760,7 @@ class Halted(Upgrade):
         self.ask("machine", "upgrade", plugin, "--force")
         self.node.cluster.ready()
 
-    def test_the_dry_run_warns_if_it_cannot_replay_the_log(self):  # MS15
+    def test_the_dry_run_warns_if_it_cannot_replay_the_log(self):
         source = (settings.SOURCE / "tests/system/pending.c").read_text()
         half_fixed = self.build(self.old, "half.c", source.replace('"crash"', '"stumble"'))
         fixed = self.build(self.old, "fixed.c", source.replace('"crash"', '"unused"'))

@@ -63,7 +63,7 @@ class Calls(Case):
         self.assertIn(words, caught.exception.details())
         return trailers(caught.exception).get("lockstep-outcome")
 
-    def test_a_follower_serves_every_kind_of_method(self):  # SV3, SV6, SV9, SV10, SV21
+    def test_a_follower_serves_every_kind_of_method(self):  # H15, SV10
         self.begin()
         counter = self.counter
         totals = counter.follow(1)
@@ -87,7 +87,7 @@ class Calls(Case):
             [(number, 2 << 20) for number in range(1, 7)],
         )
 
-    def test_only_one_side_of_a_method_may_stream(self):  # SV6, SV10
+    def test_only_one_side_of_a_method_may_stream(self):  # SV10
         self.begin(nodes=1)
         upload = self.counter.upload
         self.assertEqual(upload("AddAll", [Note(text="x" * 100_000, number=1)] * 50).number, 50)
@@ -112,7 +112,7 @@ class Calls(Case):
             )
             self.assertEqual(out.strip(), answer)
 
-    def test_a_refusal_or_a_mistake_costs_only_its_own_call(self):  # SV2, SV5
+    def test_a_refusal_or_a_mistake_costs_only_its_own_call(self):
         self.begin(nodes=1)
         call = self.counter.call
         totals = self.counter.follow(1)
@@ -127,7 +127,7 @@ class Calls(Case):
         self.fails(Status.INTERNAL, "over 1 MiB", list, self.counter.follow(1, "cursor"))
         self.fails(Status.INTERNAL, "the state machine failed on this query", call, "Get", "crash")
         self.fails(Status.INTERNAL, "ended with signal 6", call, "Node", "crash")
-        call("Add")  # X8: the node's status changes, and the query is still recognised
+        call("Add")  # the node's status changes, and the query is still recognised
         self.fails(Status.INTERNAL, "less than a minute ago", call, "Node", "crash")
         self.assertEqual(self.fails(Status.ABORTED, "was skipped", call, "Add", "crash"), "skipped")
         answers = self.counter.talk("AddEach", [Note(number=1), Note(text="refuse", number=9), Note(number=1)])
@@ -139,7 +139,7 @@ class Calls(Case):
         self.assertEqual(call("Get").number, 1)
         self.assertEqual(next(totals).number, 1)  # the crashes have only paused this stream
 
-    def test_a_response_in_parts_may_exceed_a_step(self):  # SV22
+    def test_a_response_in_parts_may_exceed_a_step(self):
         self.begin(nodes=1)
         call, last = self.counter.call, {"text": "0123456789" * 100_000, "number": "1"}
         self.assertEqual(call("Get", "parts", 300), Note(text=last["text"], number=1))
@@ -170,7 +170,7 @@ class Calls(Case):
         )
         self.assertEqual(json.loads(out.splitlines()[-1]), last, errors)
 
-    def test_a_key_counts_at_every_node_and_after_an_upgrade_and_a_restart(self):  # SV11
+    def test_a_key_counts_at_every_node_and_after_an_upgrade_and_a_restart(self):  # E11
         self.begin(sections={"testing": {"keys": 3, "session_expiry": "30m"}})
         call = self.counter.call
         self.assertEqual(Counter(self, self.leader).call("Add", "", 5, "a").number, 5)
@@ -200,7 +200,7 @@ class Calls(Case):
         self.assertEqual(Counter(self, self.leader).call("Get").number, 6)
         self.assertIn("lockstep_idempotency_keys 3\n", self.leader.get("/metrics")[-1])
 
-    def test_an_upgrade_and_the_loss_of_the_quorum_end_streams(self):  # SV4, SV8
+    def test_an_upgrade_and_the_loss_of_the_quorum_end_streams(self):  # SV4, H14
         self.begin()
         notes = queue.Queue()
         self.addCleanup(notes.put, None)

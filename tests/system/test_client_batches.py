@@ -158,7 +158,7 @@ class Batches(WithFakeLeaders):
         self.wait(lambda: client.ask_together(address="a/b", messages=["add"] * 3) == [{}] * 3)
 
 
-class Search(WithFakeLeaders):  # C12
+class Search(WithFakeLeaders):
     def advertise(self, client, address):
         client.fake.located = pb.LocateResponse(role="follower", cluster_id=1, leader_client=address)
 
@@ -211,7 +211,7 @@ class Search(WithFakeLeaders):  # C12
         self.outlast_a_frozen_leader(client, lambda: client.propose(command="a", timeout=0.3))
 
     @behaviour
-    def test_queries_with_short_deadlines_leave_a_frozen_leader(self, client):  # C12
+    def test_queries_with_short_deadlines_leave_a_frozen_leader(self, client):
         """Unlike commands, queries have no session, whose own requests wait long enough to notice the silence."""
         self.outlast_a_frozen_leader(client, lambda: client.query(query="a", timeout=0.3))
 

@@ -312,7 +312,7 @@ class Entities(SharedCluster):
 
 class Faults(SharedCluster):
     @behaviour
-    def test_each_command_and_each_event_comes_once_although_leaders_die_and_hang(self, client):  # M1, W1, W6
+    def test_each_command_and_each_event_comes_once_although_leaders_die_and_hang(self, client):  # E10, W1
         def add():
             while not is_stopped.is_set():
                 counts.append(client.ask(address=client.box, message="add")["answer"]["count"])
@@ -508,7 +508,7 @@ class Workers(SharedCluster):
         self.assertEqual(worker.next_job()["address"], f"{client.box}/2")
 
     @behaviour
-    def test_finished_work_is_not_repeated_for_an_answer_that_cannot_be_taken(self, client):  # Y17
+    def test_finished_work_is_not_repeated_for_an_answer_that_cannot_be_taken(self, client):  # BG2
         answers = [
             ["set", {"unknown": 3}],
             ["no name", {}],
@@ -581,7 +581,7 @@ class OtherClusters(ClientsCase):
             self.assertEqual(client.propose(command="incr visits 1")["reply"], str(count))
             self.assertEqual(client.query(query="get visits")["reply"], str(count))
 
-    def test_clients_outlive_the_only_node_that_they_were_given(self):  # C16
+    def test_clients_outlive_the_only_node_that_they_were_given(self):
         cluster = self.cluster(nodes=1).start()
         first, late = cluster.settled(), cluster.newcomer("n2")
         self.addCleanup(late.close)

@@ -75,7 +75,7 @@ class Config(Case):
         )
         self.assertEqual((code, "ReadWritePaths=" in errors), (1, True), errors)
 
-    def test_modes_do_not_count_on_a_read_only_volume_or_without_the_check(self):  # Z5
+    def test_modes_do_not_count_on_a_read_only_volume_or_without_the_check(self):  # F15
         cluster = self.cluster(nodes=1, tls=True)
         volume = cluster.directory / "host/volume"
         volume.mkdir(parents=True)
@@ -107,7 +107,7 @@ class Config(Case):
         )
         self.finds("machine", "ok", "kv", *machine, *key, LOCKSTEP_CHECK_FILE_MODES="false")
 
-    def test_the_group_of_a_pod_may_write_and_a_named_group_may_not(self):  # Z5
+    def test_the_group_of_a_pod_may_write_and_a_named_group_may_not(self):  # F15
         data = self.cluster(nodes=1)["n1"].data
         data.mkdir()
         data.chmod(0o2770)

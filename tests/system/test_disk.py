@@ -253,7 +253,7 @@ class SmallDisks(DiskCase):
         self.assertEqual(node.write(b"put a 1").code, 0)
         self.assertNotIn("the disk is full", node.tail(1000))
 
-    def test_deletions_continue_and_the_quota_returns_if_another_program_fills_the_disk(self):  # J11, J12
+    def test_deletions_continue_and_the_quota_returns_if_another_program_fills_the_disk(self):  # J11
         cluster = self.make(1, {"n1": "size=200m"}, snapshot_after="8MiB")
         node = cluster.start().leader()
         values = [base64.b85encode(self.random.randbytes(160_000)) for _ in range(50)]
@@ -300,7 +300,7 @@ class SstablesOnSmallDisks(Case):
         code, out, errors = process.run_through_stalls([settings.PROGRAM, *words], settings.timeout(60))
         return code, out + errors
 
-    def test_deleted_values_leave_the_disk_without_further_writes(self):  # DK3
+    def test_deleted_values_leave_the_disk_without_further_writes(self):
         node = self.make("1MiB", "size=200m").start().leader()
         self.put_values(node, 100)
         until(lambda: node.metric("sstable_bytes") > 8 << 20, settings.timeout(60), node.tail)
@@ -384,7 +384,7 @@ class SstablesOnSmallDisks(Case):
 
 
 class FullDisks(DiskCase):
-    def test_a_plain_state_that_has_outgrown_the_disk_can_be_deleted_after_a_restart(self):  # J13
+    def test_a_plain_state_that_has_outgrown_the_disk_can_be_deleted_after_a_restart(self):
         sections = {"storage": {"snapshot_after": "256MiB"}}
         cluster = self.cluster(nodes=1, machine="./hoard.so", ring=8 << 20, sections=sections)
         privileges.mount_tmpfs(self, cluster["n1"].data, "size=100m")

@@ -307,7 +307,7 @@ class Hostile(SharedCase):
 
 
 class SmallMemory(Case):
-    def test_clients_that_do_not_read_stay_within_the_memory_limit(self):  # Z8
+    def test_clients_that_do_not_read_stay_within_the_memory_limit(self):
         node = self.cluster(nodes=1, sections={"testing": {"memory": "256MiB"}}).start().leader()
 
         def post(path, body):

@@ -28,7 +28,7 @@ class Hosts(Case):
             load.wait_acknowledged(1000)
         self.judge(cluster, load)
 
-    def test_a_client_that_has_had_an_answer_outlasts_refused_connections(self):  # C4
+    def test_a_client_that_has_had_an_answer_outlasts_refused_connections(self):
         node = self.cluster(nodes=1).start().leader()
         command = [settings.PROGRAM, "propose", "-", "--no-session", "--to", node.client_endpoint, "--timeout", "1h"]
         with subprocess.Popen(

@@ -76,7 +76,7 @@ class Proxies(Case):
             addresses[name] = f"127.0.0.1:{port}"
         return addresses
 
-    def test_the_usual_clients_send_chunks_and_get_events_at_once(self):  # SV13
+    def test_the_usual_clients_send_chunks_and_get_events_at_once(self):
         build_go_client()
         board = settings.SOURCE / "extensions/entities/tests/system/openapi/board.c"
         addresses = self.begin(build(board, f"{self.directory}/board.so"))
@@ -94,7 +94,7 @@ class Proxies(Case):
                     self.assertRegex(put, "^405 no ")
                     self.assertEqual(entity, changed.replace("data:", "200 no"))
 
-    def test_each_response_of_a_stream_of_json_comes_at_once(self):  # SV13
+    def test_each_response_of_a_stream_of_json_comes_at_once(self):
         def post(address, method, **request):
             connection = http.client.HTTPConnection(address, timeout=SECONDS)
             self.addCleanup(connection.close)

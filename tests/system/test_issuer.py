@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Certificates of another issuer (TL7, K5), and files that differ between nodes (O10)."""
+"""Certificates of another issuer (TL7, C17), and files that differ between nodes."""
 
 import json
 import pathlib

@@ -59,7 +59,7 @@ class Json(Case):
         )
         return output + errors
 
-    def test_a_follower_serves_every_kind_of_method_until_an_upgrade_and_a_stop(self):  # SV13
+    def test_a_follower_serves_every_kind_of_method_until_an_upgrade_and_a_stop(self):
         self.begin(nodes=3)
         totals = self.follow(number=1)
         self.assertEqual(self.curl(COUNTER + "Add", "-d", '{"number":1}'), '{"number":"1"}\n')
@@ -94,7 +94,7 @@ class Json(Case):
         self.node.terminate()
         self.assertIn("stopping", json.loads(totals.read())["error"]["message"])
 
-    def test_a_mistake_costs_one_clear_error(self):  # SV13, SV14
+    def test_a_mistake_costs_one_clear_error(self):  # SV14
         self.begin()
         maps = pathlib.Path(f"/proc/{self.node.pid}/maps")
         self.assertEqual(self.fails(400, 3, "number", "/add", {"number": "many"}), "not-appended")
@@ -126,7 +126,7 @@ class Json(Case):
         self.assertEqual(self.call("/total"), (200, {}))
         self.nodes.stop()
 
-    def test_json_has_the_limits_of_grpc(self):  # SV13, SV14
+    def test_json_has_the_limits_of_grpc(self):  # SV14
         self.begin()
         self.assertEqual(self.call("/add", {"number": 1, "text": "a" * (1500 << 10)}), (200, {"number": "1"}))
         for size in 4 << 20, 40 << 20:
@@ -134,7 +134,7 @@ class Json(Case):
         self.assertEqual(self.call("/total"), (200, {"number": "1"}))
         self.nodes.stop()
 
-    def test_a_key_compares_messages_and_not_their_spelling(self):  # SV11
+    def test_a_key_compares_messages_and_not_their_spelling(self):  # E11
         self.begin()
         key = {"Idempotency-Key": "7f3a"}
         for body in '{"number":5,"text":"a"}', '{ "text": "\\u0061", "number": "5" }':

@@ -430,7 +430,7 @@ class Mistakes(KitCase):
         self.finds("command.so -", "", "quota", "line 1 ran with the quota exhausted", 2, rounds=20, lines="add\n")
         self.finds("timer.so -", "", "quota", "rolled back", 4, rounds=20, lines="add\n+ 1m\n")
 
-    def test_the_new_version_checks_the_rows_of_the_old_one(self):  # DK17
+    def test_the_new_version_checks_the_rows_of_the_old_one(self):  # BG5
         check = """static int check(struct lockstep_state *state, struct lockstep_check *pass)
             {
                 struct lockstep_range rest = {.key = pass->cursor};
@@ -601,7 +601,7 @@ class EntityMistakes(KitCase):
             self.assertIn(sentence, failure["advice"], failure)
         self.run_machine_test("changed.so --from entities.so --rounds 1", 0, skip=others + ",answers")
         self.run_machine_test("entities.so --from narrow.so --rounds 1", 0, skip=others)
-        self.file("lines").write_text("poll/10000 start\npoll/1 start\n+ 2h\n.work results\n")  # Y12: equal times
+        self.file("lines").write_text("poll/10000 start\npoll/1 start\n+ 2h\n.work results\n")  # BG1: equal times
         self.run_machine_test("entities.so lines --from narrow.so --rounds 2", 0, "timed job", skip=others)
 
     def test_a_seed_repeats_its_test(self):
@@ -824,7 +824,7 @@ class Services(KitCase):
             file.write_text(file.read_text().replace(old, new, 1))
         return self.machine("build my_shop.c my_shop.proto --flags=-O0", code)
 
-    def test_the_build_says_that_http_rules_are_ignored(self):  # SV20
+    def test_the_build_says_that_http_rules_are_ignored(self):
         self.file(
             "rules.proto"
         ).write_text("""syntax = "proto3"; package google.api; import "google/protobuf/descriptor.proto";
@@ -1055,7 +1055,7 @@ class Services(KitCase):
             self.assertIn(words, result)
 
     @full_length_only
-    def test_a_machine_in_cxx_uses_protobufs_library_and_can_be_upgraded(self):  # SV15
+    def test_a_machine_in_cxx_uses_protobufs_library_and_can_be_upgraded(self):
         self.file("note.proto").write_text(
             'syntax = "proto3"; import "google/protobuf/empty.proto"; message Note { optional string text = 1; }'
             "service Notes { rpc Read(google.protobuf.Empty) returns (Note); }"

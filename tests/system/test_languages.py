@@ -426,7 +426,7 @@ class Crate(LanguageCase):
             page = json.loads(node.get(f"/v1/state/rows?table=sizes&{query}")[1])
             self.assertEqual(page["rows"], [{"id": letter, "row": {"size": 2}} for letter in ids])
 
-    def test_an_upgrade_asks_the_new_version_about_pending_work(self):  # MS15
+    def test_an_upgrade_asks_the_new_version_about_pending_work(self):
         for command, work in (
             (b"someday retired", "the pending timer retired"),
             (b"job faxes one", "the open jobs of the queue faxes"),

@@ -16,7 +16,7 @@ ROUNDS = settings.by_length(1, 1, 10)
 
 
 class Links(Case):
-    def test_a_wrong_replica_is_repaired_despite_a_partition_and_a_nondeterministic_reply(self):  # D2, D6
+    def test_a_wrong_replica_is_repaired_despite_a_partition_and_a_nondeterministic_reply(self):  # D2
         links = network.Network(["n1", "n2", "n3"])
         self.addCleanup(links.close)
         cluster = start_faulty(self.cluster(network=links, machine="./faulty.so"))

@@ -170,7 +170,7 @@ class MachineCase(Case):
         say(f"{what}: the longest pause of {applied} other commands was {longest_ms} ms")
         self.assertEqual(self.count(), self.applied + applied)
 
-    def check_costs_one_error(self, command, reason):  # X3, X5
+    def check_costs_one_error(self, command, reason):  # X5
         self.wait_level()
         before = self.json("machine", "skip", "--list")["skipped_total"]
         with self.under_load(command):
@@ -250,14 +250,14 @@ class Crash(SharedFaulty):
         )
         self.assertRegex(out, f"^ok\n.*same bytes.*\n.*skipped.*returned -1\n.*skipped.*{SEGV}.*\nok\n")
 
-    def test_a_query_that_crashes_the_machine_fails_alone(self):  # X8
+    def test_a_query_that_crashes_the_machine_fails_alone(self):
         before = metric(self.leader, "machine_faults_total")
         with self.under_load("a crash in query()"):
             self.assertIn(f"query() {SEGV}", self.lockstep("query", "null", code=1))
             self.assertEqual(self.failure(self.follower.client.query, b"null").code(), grpc.StatusCode.INTERNAL)
         self.assertEqual(metric(self.leader, "machine_faults_total"), before + 1)
 
-    def test_an_upgrade_under_load_loses_no_command(self):  # U3
+    def test_an_upgrade_under_load_loses_no_command(self):
         mib = settings.by_length(1, 32, 1024)
         second = build(FAULTY, f"{self.directory}/second.so", '-DVERSION="2"')
         self.leader.write(f"grow {mib}".encode())
@@ -303,13 +303,13 @@ class FaultyCommands(SharedFaulty):
             lambda: all(n.metric("snapshot_index") >= n.overview().cluster.configuration for n in self.nodes.nodes)
         )
 
-    def test_a_full_memory_leaves_space_for_a_snapshot(self):  # X3
+    def test_a_full_memory_leaves_space_for_a_snapshot(self):
         self.leader.write(b"fill")
         self.check_costs_one_error("null when full", SEGV)
         self.wait_snapshots()
 
     @full_length_only
-    def test_a_state_in_the_reserve_is_restored_by_a_restart_and_an_upgrade(self):  # X3
+    def test_a_state_in_the_reserve_is_restored_by_a_restart_and_an_upgrade(self):
         self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=self.sections))
         node = self.nodes.settled()
         index = node.write(b"grow 70").index
@@ -387,7 +387,7 @@ class FaultyCommands(SharedFaulty):
         self.assertIsNotNone(hanging.exception())
 
     @full_length_only
-    def test_a_leak_costs_a_new_start_each_time_the_memory_is_used_up(self):  # X3
+    def test_a_leak_costs_a_new_start_each_time_the_memory_is_used_up(self):
         with switched_on("slow-start", self.leader), self.under_load("leak"):
             for _ in range(3):
                 faults = metric(self.leader, "machine_faults_total")
@@ -399,7 +399,7 @@ class FaultyCommands(SharedFaulty):
                 self.wait(lambda: self.leader.metric("snapshot_index") >= index)
 
     @full_length_only
-    def test_a_leak_that_outruns_the_snapshots_does_not_halt_the_machine_for_ever(self):  # X3
+    def test_a_leak_that_outruns_the_snapshots_does_not_halt_the_machine_for_ever(self):
         self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=self.sections))
         node = self.nodes.settled()
         node.write(b"grow 40")  # so a snapshot takes longer than the leaks that fill the reserve
@@ -424,20 +424,20 @@ class FaultyCommands(SharedFaulty):
             answers = node.client.lockstep.ProposeStream(requests(), timeout=settings.timeout(60))
             return [result for answer in answers for result in answer.results]
 
-    def test_a_leak_of_several_times_the_memory_within_one_log_entry_halts_nothing(self):  # X14
+    def test_a_leak_of_several_times_the_memory_within_one_log_entry_halts_nothing(self):
         results = self.propose_entries([b"leak"] * 30, [b"leak"] * 30)
         self.assertEqual([result.outcome for result in results], [pb.OUTCOME_APPLIED] * 60)
         self.assertEqual(len({result.response.index for result in results}), 2)
         self.assertEqual(self.count(), 61)
         self.assertEqual(metric(self.nodes.nodes[0], "machine_faults_total"), 2)
 
-    def test_a_command_that_crashes_after_such_a_leak_is_skipped(self):  # X14
+    def test_a_command_that_crashes_after_such_a_leak_is_skipped(self):
         results = self.propose_entries([b"leak"] * 15 + [b"null", b"order"])
         self.assertEqual([result.outcome == pb.OUTCOME_APPLIED for result in results], [True] * 15 + [False, True])
         self.assertEqual(self.count(), 17)
 
     @full_length_only
-    def test_a_snapshot_that_lacked_memory_is_taken_again_with_more(self):  # X3, X8
+    def test_a_snapshot_that_lacked_memory_is_taken_again_with_more(self):
         self.nodes = start_faulty(
             self.cluster(nodes=1, machine="./faulty.so", sections={**self.sections, "storage": {"snapshot_age": "1s"}})
         )
@@ -484,12 +484,12 @@ class OneReplica(SharedFaulty):
     def test_a_command_that_crashes_every_replica_costs_one_error(self):
         self.check_costs_one_error("null at os", SEGV)
 
-    def test_a_machine_that_the_memory_killer_ends_is_started_again(self):  # X3
+    def test_a_machine_that_the_memory_killer_ends_is_started_again(self):
         with self.under_load("kill -9 of the leader's machine"):
             self.kill_machine(self.leader)
             self.count()
 
-    def test_a_replica_that_crashes_while_it_starts_halts_and_the_others_go_on(self):  # X3, X4
+    def test_a_replica_that_crashes_while_it_starts_halts_and_the_others_go_on(self):  # X4
         self.wait(lambda: self.leader.write(b"add") and self.follower.metric("snapshot_index") > 0)
         for call in ("open", "restore"):
             with switched_on(call, self.follower):
@@ -500,7 +500,7 @@ class OneReplica(SharedFaulty):
                 self.wait(lambda: [node.get("same") for node in self.json("status")["nodes"]] == [True] * 3)
             self.wait_level()
 
-    def test_a_replica_that_crashes_in_hash_or_a_snapshot_goes_on_without_them(self):  # X8
+    def test_a_replica_that_crashes_in_hash_or_a_snapshot_goes_on_without_them(self):
         for call, warning in (("hash", "twice in hash()"), ("snapshot", "twice in a snapshot call")):
             with switched_on(call, self.follower):
                 self.wait(lambda: self.leader.write(b"add") and warning in str(self.follower.warnings()))
@@ -509,7 +509,7 @@ class OneReplica(SharedFaulty):
                 )
         self.restart(self.follower)
 
-    def test_a_crash_of_the_writer_is_not_blamed_on_the_command_beside_it(self):  # X8
+    def test_a_crash_of_the_writer_is_not_blamed_on_the_command_beside_it(self):
         log, before = self.follower.output, len(self.follower.output.read_text())
         with switched_on("beside", self.follower), switched_on("wait", self.follower):
             self.wait(lambda: self.leader.write(b"add") and "the writer waits" in log.read_text()[before:])
@@ -518,7 +518,7 @@ class OneReplica(SharedFaulty):
         self.assertRegex(log.read_text()[before:], f"the writer waits\n(.*\n)*?.* failed: a snapshot call {SEGV}")
         self.restart(self.follower)
 
-    def test_a_replica_that_differs_keeps_its_evidence_and_is_repaired(self):  # D1 to D3
+    def test_a_replica_that_differs_keeps_its_evidence_and_is_repaired(self):  # D1, D2
         before, began = metric(self.other, "state_transfers_total"), time.monotonic()
         with switched_on("differ", self.other):
             self.leader.write(b"differ")
@@ -527,7 +527,7 @@ class OneReplica(SharedFaulty):
         self.wait_level()
         self.assertTrue(list(self.other.data.glob("divergence-*/hashes.txt")))
 
-    def test_a_slow_leader_says_so_and_its_client_is_answered_by_another(self):  # X9
+    def test_a_slow_leader_says_so_and_its_client_is_answered_by_another(self):
         before = metric(self.leader, "machine_faults_total")
         with switched_on("wait", self.leader):
             self.lockstep("propose", "wait", "--timeout", "60s")
@@ -536,7 +536,7 @@ class OneReplica(SharedFaulty):
         self.wait_level()
         self.assertEqual(metric(self.leader, "machine_faults_total"), before)
 
-    def test_a_node_that_is_killed_three_times_leaves_no_orphan_and_then_only_votes(self):  # X1, X3
+    def test_a_node_that_is_killed_three_times_leaves_no_orphan_and_then_only_votes(self):  # X1
         node, crashes = self.follower, self.follower.data / "crashes"
         with switched_on("hog", node):
             self.restart(node)
@@ -607,7 +607,7 @@ class Backups(MachineCase):
             self.assertIn("\n    faulty_restore at ", self.verify("--restore", code=7))
 
     @full_length_only
-    def test_verify_applies_the_log_with_its_skips_and_versions(self):  # X6, U3
+    def test_verify_applies_the_log_with_its_skips_and_versions(self):  # X6
         """The backup is of a follower whose machine never ran, because a machine takes a snapshot after each machine
         change."""
         self.start(3, runner={"on_fault": "stop"})
@@ -668,7 +668,7 @@ class BankCase(MachineCase):
 
 
 class Versions(BankCase):
-    def test_a_refused_transfer_stays_refused_under_a_version_that_allows_it(self):  # U1, U3, U6
+    def test_a_refused_transfer_stays_refused_under_a_version_that_allows_it(self):  # U1, U6
         self.start_bank()
         self.assertIn("is the machine kv", self.lockstep("machine", "upgrade", settings.BUILD / "kv.so", code=5))
 
@@ -735,7 +735,7 @@ class Versions(BankCase):
             self.assertEqual(local.wait(settings.timeout(30)), 0)
 
     @full_length_only
-    def test_the_bank_refuses_a_zero_byte_and_the_map_of_an_unknown_version(self):  # MS7
+    def test_the_bank_refuses_a_zero_byte_and_the_map_of_an_unknown_version(self):
         self.start_bank(nodes=1)
         self.assertEqual(self.nodes["n1"].write(b"open carol\0and more").code, 1)
         source = pathlib.Path(self.directory, "third.c")
@@ -757,7 +757,7 @@ class Versions(BankCase):
         for words in ([], ["--configured", self.second]):
             self.assertIn("either a file or --configured", self.lockstep("machine", "upgrade", *words, code=2))
 
-    def test_repaired_file_substitutes_for_the_named_version(self):  # U7
+    def test_repaired_file_substitutes_for_the_named_version(self):
         self.start_bank(nodes=1)
         node, repaired = self.nodes["n1"], pathlib.Path(self.directory, "repaired.so")
         repaired.write_bytes(pathlib.Path(self.first).read_bytes() + b"repaired")

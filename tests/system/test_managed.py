@@ -94,7 +94,7 @@ class Quota(ManagedCase):
         """Each pair counts 1,000 bytes."""
         return self.nodes.leader().write(b"put key%03d " % number + b"v" * 930).code
 
-    def test_a_full_state_refuses_only_growth_also_after_a_restart(self):  # MS6, MS10
+    def test_a_full_state_refuses_only_growth_also_after_a_restart(self):
         self.start(nodes=3)
         self.assertRegex(self.lockstep("state", "quota", "20500B"), r"\Astate +0 B of 20.0 KiB \(0 %\)\nkeys +0\n\Z")
         self.assertEqual([self.put(number) for number in range(22)], [0] * 20 + [OVER_QUOTA] * 2)
@@ -192,7 +192,7 @@ class Mistakes(ManagedCase):
     def start_careless(self, *flags, **sections):
         return self.start(machine=self.careless("careless", *flags), sections=sections)
 
-    def test_a_forgotten_version_text_is_refused_but_a_bug_fix_and_its_rollback_pass(self):  # MS7
+    def test_a_forgotten_version_text_is_refused_but_a_bug_fix_and_its_rollback_pass(self):
         from_1 = '-DCONVERTS=!strcmp(from,"1")'
         self.start_careless(from_1, "-DNDEBUG", "-s").write(b"a")
         self.assertIn(
@@ -211,7 +211,7 @@ class Mistakes(ManagedCase):
         )
         self.assertEqual(self.lockstep("state", "list"), "a value\nconverted 1\n")
 
-    def test_a_crash_in_report_costs_only_the_figures(self):  # X8
+    def test_a_crash_in_report_costs_only_the_figures(self):
         node = self.start_careless()
         self.nodes.machine_may_fail = True
         node.write(b"unlucky")
@@ -236,7 +236,7 @@ class Mistakes(ManagedCase):
             r"no timer fired.*\nwarning: on_answer\(\) never ran",
         )
 
-    def test_another_version_text_without_convert_is_asked_about_only_at_a_terminal(self):  # MS7
+    def test_another_version_text_without_convert_is_asked_about_only_at_a_terminal(self):
         self.start_careless()
         second = self.careless("second", '-DVERSION="2"')
         ours, theirs = os.openpty()
@@ -278,7 +278,7 @@ class Mistakes(ManagedCase):
         self.assertIn(": a timer's tick reported a fault", self.lockstep("machine", "skip", "--list"))
         self.assertIn("a timer's tick reported a fault with code -1, saying: it returned -1", node.tail(200))
 
-    def test_a_refused_timer_is_a_problem_until_it_is_sent_again_and_the_machine_s_metric_stands_alone(self):  # O8, O9
+    def test_a_refused_timer_is_a_problem_until_it_is_sent_again_and_the_machine_s_metric_stands_alone(self):
         node = self.start_careless()
         node.write(b"timer")
         self.see("dead_letters warn")
@@ -330,7 +330,7 @@ class Mistakes(ManagedCase):
         self.assertEqual(self.lockstep("state", "list", "job by"), '"job by curl" done\n')
         self.see_metrics(dead_letters=2, jobs=0)
 
-    def test_a_machine_that_writes_into_the_map_gets_no_snapshot_and_the_log_is_kept(self):  # MS5, X8
+    def test_a_machine_that_writes_into_the_map_gets_no_snapshot_and_the_log_is_kept(self):  # MS5
         node = self.start_careless(storage={"snapshot_after": "64KiB"})
         self.nodes.machine_may_fail = True
         node.write(b"scribble")

@@ -139,7 +139,7 @@ class TypeScript(Project, MachineCase):
         impure = self.version("table()", "3: rows.migrate((row) => ({ ...row, since: new Date() }))")
         self.assertIn("cannot use the current time", self.upgrade(impure, code=5))
 
-    def test_only_a_table_with_a_changed_schema_is_checked_again(self):  # TS8
+    def test_only_a_table_with_a_changed_schema_is_checked_again(self):
         def version(out, limit, other_limit=100, reply=1, migrations=""):
             text = f"""import {{ command, table }} from 'lockstep-machine';
                 import * as v from 'valibot';
@@ -278,7 +278,7 @@ class Findings(MachineCase):
         source.write_text(LOSSY)
         return build(source, f"{self.directory}/{number}.so", f"-DVERSION={number}", f'-DTEXT="{number}"')
 
-    def test_an_upgrade_tells_beforehand_of_lost_rows_and_of_the_way_back(self):  # U16, U17
+    def test_an_upgrade_tells_beforehand_of_lost_rows_and_of_the_way_back(self):  # U17
         self.nodes = self.cluster(nodes=1, machine=self.version(1))
         self.nodes.start_steady()
         second, third = self.version(2), self.version(3)

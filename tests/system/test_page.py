@@ -175,7 +175,7 @@ class Views(PageCase):
         self.see(lambda view: all(n1.write(b"add " + bytes(200000)) for _ in range(10)) and "disk full" in view.red)
         self.assertIn("full", self.see_problem(n2, "disk full", "disk-full").red)
 
-    def test_five_nodes_with_tls_and_long_names_link_to_their_monitor_ports(self):  # O6
+    def test_five_nodes_with_tls_and_long_names_link_to_their_monitor_ports(self):
         cluster = self.cluster(name="payments_" * 7)
         cluster.nodes = [
             Node(cluster, f"lockstep_payments_production_europe_west_availability_zone_{i}") for i in range(5)
@@ -187,9 +187,9 @@ class Views(PageCase):
         cluster.start().settled()
         pages = [f"http://127.0.0.1:{port}/" for port in ports]
 
-        self.assertEqual(self.browser.do("open", f"https://{cluster.nodes[0].client_endpoint}/"), 403)  # F1: not h2
+        self.assertEqual(self.browser.do("open", f"https://{cluster.nodes[0].client_endpoint}/"), 403)  # not h2
         self.assertIn("listen_monitor", self.view().text)
-        self.assertEqual(self.browser.do("open", f"http://rebound.example:{ports[0]}/status.json"), 403)  # O5
+        self.assertEqual(self.browser.do("open", f"http://rebound.example:{ports[0]}/status.json"), 403)  # F17
 
         self.browser.do("open", pages[0])
         self.see_health()
@@ -207,7 +207,7 @@ class Views(PageCase):
         view = self.see(lambda view: "Keys: 1" in view.text and "66 B of a quota" in view.text, "managed")
         self.assertNotRegex(view.text, "Dead letters|Waiting messages|Look up")
 
-    def test_queues_and_entities_are_shown_and_stuck_work_is_a_problem(self):  # O8, O9
+    def test_queues_and_entities_are_shown_and_stuck_work_is_a_problem(self):
         node = (
             self.cluster(
                 name="pumps", nodes=1, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}}
@@ -233,7 +233,7 @@ class Views(PageCase):
         self.browser.do("fill", "#key", key)
         self.browser.do("press", "Enter")  # a click would miss the button if a new problem moved it
 
-    def test_an_entity_is_looked_up_and_followed_through_its_phases(self):  # O5
+    def test_an_entity_is_looked_up_and_followed_through_its_phases(self):  # F17
         node = self.cluster(name="post", nodes=1, machine=shipments(self.directory)).start().leader()
         key = f"Zoë 50% ?#&+ {HOSTILE}"
         address = f"shipment/{key}"
@@ -293,7 +293,7 @@ class Views(PageCase):
         )
         self.assertEqual((view.phases, view.arrows), ({"open": ["1", "flood", "after 90 min"]}, []))
 
-    def test_entities_are_only_for_those_who_may_read(self):  # O6
+    def test_entities_are_only_for_those_who_may_read(self):
         cluster = self.cluster(name="post", nodes=1, machine=shipments(self.directory))
         cluster.identity = cluster.secure()
         watcher, port = cluster.grant("watcher", ["monitor"]), free_port()
@@ -340,7 +340,7 @@ class Views(PageCase):
         self.browser.do("press", "ArrowLeft")
         self.assertEqual(pointed_age(), age + 1)
 
-    def test_hostile_text_stays_text(self):  # O5
+    def test_hostile_text_stays_text(self):  # F17
         cluster = self.cluster(nodes=2).start()
         n1, n2 = cluster.nodes
         cluster.settled()
@@ -370,7 +370,7 @@ class Data(PageCase):
         self.browser.do("fill", "#filter", text)
         self.browser.do("press", "Enter")
 
-    def test_rows_and_keys_are_paged_and_hostile_contents_stay_text(self):  # O5
+    def test_rows_and_keys_are_paged_and_hostile_contents_stay_text(self):  # F17
         node = self.documents().start().leader()
         for number in range(24):
             row = {"customer": "Zoë", "cents": 250 * number, "placed": {"$date": "2030-01-07T09:00:00.000Z"}}
@@ -429,7 +429,7 @@ class Data(PageCase):
         second = self.see(lambda view: view.disabled == ["Next"])
         self.assertCountEqual(first.listed + second.listed, keys)
 
-    def test_rows_and_keys_are_only_for_operators(self):  # F13, O6
+    def test_rows_and_keys_are_only_for_operators(self):  # F13
         cluster = self.documents()
         cluster.identity = cluster.secure()
         reader, port = cluster.grant("reader", ["monitor", "read", "write"]), free_port()
@@ -448,7 +448,7 @@ class Data(PageCase):
         self.see(lambda view: 'client reader lacks the permission "operate"' in view.listing, "data-denied")
 
 
-class Calls(PageCase):  # O13
+class Calls(PageCase):
     def test_a_crash_leads_to_its_source_line(self):
         source = pathlib.Path(self.directory, "crash.c")
         source.write_text(CRASHING)
@@ -511,7 +511,7 @@ class Calls(PageCase):  # O13
         self.assertRegex(view.text, r"80 ms\s+for positions 7 to 9\s+lockstep machine replay \S+ --until 7")
 
 
-class Exceptions(PageCase, Project):  # O13, O14
+class Exceptions(PageCase, Project):
     def test_an_exception_leads_to_its_source_line_and_can_be_replayed(self):
         node = self.cluster(nodes=1, machine=self.build("throwing")).start().leader()
         for command in ("good", "declined", "invented", *[json.dumps({"bad": HOSTILE})] * 5):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""TLS between real nodes: the rules P1 to P6 of transport/README.md. The clients use plain text here."""
+"""TLS between real nodes: the P rules of transport/README.md. The clients use plain text here."""
 
 import shutil
 import signal
@@ -65,7 +65,7 @@ class Changes(PeerCase):
             wait_logged(node, "certificates reloaded", count + 1)
         until(lambda: not before & connections(cluster), settings.timeout(30), cluster.tails, pause=0.1)
 
-    def test_replacing_the_ca_and_all_certificates_fails_no_call(self):  # P5
+    def test_replacing_the_ca_and_all_certificates_fails_no_call(self):
         cluster = self.secured()
         cluster["n3"].environment["LOCKSTEP_TRANSPORT_SHARED_MEMORY"] = "off"
         authority = cluster.authority
@@ -150,7 +150,7 @@ class Expiry(PeerCase):
 
 
 class Hostile(PeerCase):
-    def test_a_true_peer_handshake_is_worthless_without_the_certificate_of_its_member(self):  # P1, P6
+    def test_a_true_peer_handshake_is_worthless_without_the_certificate_of_its_member(self):  # P1
         seconds = settings.timeout(20)
         cluster = self.cluster(nodes=2).start()
         cluster.wait_equal()

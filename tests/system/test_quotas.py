@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Quotas, clients' names in the log, and folders that others may write: Z1 to Z6 of server/api/README.md."""
+"""Quotas, clients' names in the log, and folders that others may write: see server/api/README.md."""
 
 import contextlib
 import json

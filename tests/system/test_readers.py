@@ -179,7 +179,7 @@ class Reports(ReaderCase):
             moves_before = acknowledged[0]
             node = choices.choice(self.nodes.nodes)
 
-            # Each query differs, because a node quarantines the one during which its runner was killed (X8).
+            # Each query differs, because a node quarantines the one during which its runner was killed.
             query = f"audit {next(audit_numbers)}".encode()
             reply = node.client.query(query, timeout=5, consistency=pb.CONSISTENCY_FOLLOWER).reply
             total, accounts, moves = map(int, reply.split())

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Requests are retried when they must be, and only then: nodes hide planned leader changes (SV4), and clients tell a
-slow node from a failed node (C11). With LOCKSTEP_FULL=1, the leader is transferred 100 times and restarted 100
+slow node from a failed node. With LOCKSTEP_FULL=1, the leader is transferred 100 times and restarted 100
 times."""
 
 import collections

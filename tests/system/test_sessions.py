@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks exactly-once on the wire and with the command line. Increments are resent while leaders are killed, paused and
-restarted, and each acknowledged increment must count once (M1; T59, T60). Each worker has a separate counter, so the
+restarted, and each acknowledged increment must count once (E10; T59, T60). Each worker has a separate counter, so the
 reply to the n-th increment must be n. A lost or repeated increment shows at once.
 """
 

@@ -34,7 +34,7 @@ class HungryCase(MachineCase):
         self.assertNotIn("call_timeout", result["text"])
         self.assertEqual(node.write(b"0").code, 0)
 
-    def check_large_entry_is_applied(self, node, keys, rounds=1):  # DK32
+    def check_large_entry_is_applied(self, node, keys, rounds=1):
         """One request puts all these keys, so they share a log entry."""
         commands = [pb.ProposeRequest(command=b"%d" % key) for key in range(keys)] * rounds
         request = pb.ProposeStreamRequest(commands=commands)
@@ -77,7 +77,7 @@ class Cgroups(HungryCase):
         self.check_large_entry_is_applied(node, 400)
         self.check_runaway_is_skipped(node)
 
-    def test_a_cold_scan_outlasts_the_call_timeout(self):  # DK15
+    def test_a_cold_scan_outlasts_the_call_timeout(self):
         node = self.start(32, call_timeout="1s")
         self.wait(lambda: metric(node, "memtable_bytes") < 2 * MIB)
         self.assertEqual(node.write(b"scan").reply, b"32")
@@ -92,7 +92,7 @@ class Cgroups(HungryCase):
         self.wait(lambda: node.readyz()[0] == 200, 120)
         self.assertEqual(metric(node, "machine_faults_total"), 0)
 
-    def test_a_cold_query_ends_at_the_call_timeout(self):  # DK15
+    def test_a_cold_query_ends_at_the_call_timeout(self):
         node = self.start(32, call_timeout="1s")
         self.wait(lambda: metric(node, "memtable_bytes") < 2 * MIB)
         node.kill()

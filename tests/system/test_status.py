@@ -49,7 +49,7 @@ class RealNodes(Case):
 
         wait(shown, lambda: f"exit {code} and {patterns}: {run(to, 'status')}")
 
-    def test_all_say_how_many_nodes_may_fail_while_one_after_another_is_lost(self):  # O2
+    def test_all_say_how_many_nodes_may_fail_while_one_after_another_is_lost(self):
         cluster = self.cluster().start()
         n1, n2, stopped = cluster.nodes
         cluster.settled()
@@ -108,7 +108,7 @@ class RealNodes(Case):
 
         wait(proposal_fails, "`propose` says that there is no leader")
 
-    def test_history_goes_on_at_since_and_begins_anew_after_a_restart(self):  # O4
+    def test_history_goes_on_at_since_and_begins_anew_after_a_restart(self):
         node = self.cluster(nodes=1).start().leader()
 
         def rows(since, count):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The rules K1 to K4 of clients/c/README.md, for the C library, the command line, and the packages of clients/."""
+"""The TLS rules of clients/c/README.md, for the C library, the command line, and the packages of clients/."""
 
 import copy
 import json

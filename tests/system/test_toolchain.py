@@ -228,7 +228,7 @@ class Libraries(ToolchainCase):
         self.shell("lockstep machine build hall.c --flags -DA=1 --flags -DB=1 --flags -O1")
         self.assertEqual(self.diagnostics("hall.so --allow time --allow clock"), {})
 
-    def test_every_shared_library_besides_the_runtimes_is_named(self):  # SV15
+    def test_every_shared_library_besides_the_runtimes_is_named(self):
         self.write("hall.c", managed("return 0;"))
         self.shell(
             "cc -shared -fPIC hall.c $(pkg-config --cflags --libs lockstep-machine) -o hall.so "

@@ -41,7 +41,7 @@ class WatchCase(Case):
     def records(self, *words):
         return [json.loads(line) for line in self.lockstep(*words, "-o", "json").splitlines()]
 
-    def have_first_watcher(self):  # W10
+    def have_first_watcher(self):
         call = self.leader.client.lockstep.Watch(pb.WatchRequest(prefix=b"unused"), timeout=settings.timeout(30))
         next(call)
         call.cancel()
@@ -78,7 +78,7 @@ class Clients(WatchCase):
         for client in clients:
             self.assertEqual(self.first_data(client, "key"), "put first")
 
-    def test_each_event_comes_once_although_members_die_and_hang(self):  # W1, W6; the packages are in test_clients.py
+    def test_each_event_comes_once_although_members_die_and_hang(self):  # W1; the packages are in test_clients.py
         self.begin()
         first, second, third = self.nodes.nodes
         _, output = self.spawn("c", self.in_c("count"))
@@ -106,7 +106,7 @@ class Clients(WatchCase):
         self.check_first(clients)
         gone = f"the oldest position is {leader.write(b'put large ' + b'x' * (1 << 20)).position + 1}"
         self.nodes.wait_equal()
-        # A member may keep the event for the prefix above, if a client came before the event (W7).
+        # A member may keep the event for the prefix above, if a client came before the event.
         code, out, errors = process.run(self.in_c("ke"), seconds=settings.timeout(30))
         self.assertEqual((code, out), (5, ""), errors)
         self.assertIn(gone, errors)
@@ -114,7 +114,7 @@ class Clients(WatchCase):
             with self.assertRaisesRegex(Failure, f"^Gap: .*{gone}"):
                 self.first_data(client, "ke")
 
-    def test_bookmark_of_a_quiet_key_outlives_the_history(self):  # W7
+    def test_bookmark_of_a_quiet_key_outlives_the_history(self):
         self.begin(events="64KiB", nodes=1)
         self.have_first_watcher()
         for command in (b"put large " + b"x" * 100000, b"put key first"):

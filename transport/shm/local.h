@@ -10,7 +10,7 @@
 
 /* How often connections to local peers are checked, and how long to wait after a failed attempt. */
 enum { LOCAL_LOOK_MS = 50, LOCAL_RETRY_MS = 1000 };
-enum { LOCAL_SPARE_NS = 2000000 }; /* S9: a follower that the leader can spare is woken at most this often */
+enum { LOCAL_SPARE_NS = 2000000 }; /* a follower that the leader can spare is woken at most this often */
 
 struct local_options {
     struct transport_owner owner;         /* the same as the inner transport's */

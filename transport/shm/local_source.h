@@ -8,7 +8,7 @@
  * S1  Entries are copied, and ring_reader_copy() checks afterwards that they were not overwritten. The node checks
  *     the copy.
  * S2  An acknowledgement counts only under the epoch that is written in the same page.
- * S8  A ring is read only while its node leads, in the term in which our own node acknowledges. */
+ * P9  A ring is read only while its node leads, in the term in which our own node acknowledges. */
 #ifndef LOCKSTEP_TRANSPORT_SHM_LOCAL_SOURCE_H
 #define LOCKSTEP_TRANSPORT_SHM_LOCAL_SOURCE_H
 

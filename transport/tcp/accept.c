@@ -6,7 +6,7 @@
  * copies bytes into that peer's receive buffer.
  *
  * After certificates are replaced, the peer opens a second connection, the successor, which continues the same byte
- * stream. That is called a renewal, and internal.h shows the exchange. The rules P1 to P8 are in transport/README.md.
+ * stream. That is called a renewal, and internal.h shows the exchange. The P rules are in transport/README.md.
  *
  *   UNIDENTIFIED -> IN                [unidentified_greet: the owner accepts the handshake; replaces the peer's IN]
  *   UNIDENTIFIED -> SUCCESSOR -> IN   [unidentified_renew, then in_hand_over: continues the stream of the peer's IN]
@@ -45,7 +45,7 @@ static void in_hung_up(struct peer *peer)
 }
 
 /* Complete a renewal if the old connection has delivered as many bytes as the successor announced. The count and the
- * last old bytes can arrive in either order, so this is called after reads on both connections (P5). */
+ * last old bytes can arrive in either order, so this is called after reads on both connections. */
 static void in_hand_over(struct peer *peer)
 {
     struct connection *successor = peer->successor;
@@ -104,7 +104,7 @@ void tcp_in_event(struct peer *peer, bool failed)
 }
 
 /* Disconnect a peer with an invalid certificate (P4). After a reload here, ask the peer to renew the connection,
- * which only the dialler can do (P5). */
+ * which only the dialler can do. */
 void tcp_in_check_certificates(struct peer *peer)
 {
     struct connection *c = peer->in;
@@ -119,7 +119,7 @@ void tcp_in_check_certificates(struct peer *peer)
 
 /* --- the peer handshake --- */
 
-/* Log and audit why an unidentified connection failed to prove its name, or is not a member (P6). */
+/* Log and audit why an unidentified connection failed to prove its name, or is not a member. */
 static void unidentified_report(struct connection *c, const char *why)
 {
     struct tcp *tcp = c->tcp;
@@ -151,7 +151,7 @@ static bool unidentified_answer(struct connection *c, struct peer_handshake_repl
 /* Return the IP address at which to dial this peer if its host name stops working, or all zeros for none.
  *
  * This lets an incoming connection redirect our outgoing one, so the sender must have shown a certificate or known
- * the cluster id. It must also claim the same address that we already dial (P8). */
+ * the cluster id. It must also claim the same address that we already dial. */
 static struct in6_addr in_host_of(const struct peer *peer, const struct connection *c,
                                   const struct transport_handshake *handshake)
 {
@@ -212,7 +212,7 @@ static void unidentified_greet(struct connection *c, const struct transport_hand
     in_begin(&tcp->peers[number], c, handshake);
 }
 
-/* Accept a renewal, but only from the process that sends on the existing connection (P5). The owner has already
+/* Accept a renewal, but only from the process that sends on the existing connection. The owner has already
  * validated that process. */
 static void unidentified_renew(struct connection *c, const struct transport_handshake *handshake)
 {

@@ -11,7 +11,7 @@
  * status.refused if the peer rejected us.
  *
  * An attempt that runs while the peer is still connected is a renewal: it replaces a connection that has outdated
- * certificates, without losing a byte (internal.h). The rules P1 to P8 are in transport/README.md. */
+ * certificates, without losing a byte (internal.h). The P rules are in transport/README.md. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <netdb.h>
@@ -213,7 +213,7 @@ static void peer_dial(struct peer *peer)
 
     /* DNS may still return the old address of a peer that has moved, for example a restarted pod. If the host name
      * has just failed but the peer is connected to us, dial the address learnt from that connection. Attempts
-     * alternate between the two until one succeeds (P8). */
+     * alternate between the two until one succeeds. */
     const bool avoids_name = peer->has_dialled_name && peer->in != NULL && !IN6_IS_ADDR_UNSPECIFIED(&peer->in_host);
     if (avoids_name) tcp_host_text(&peer->in_host, host);
     peer->has_dialled_name = false;
@@ -374,7 +374,7 @@ static void attempt_handle_reply(struct peer *peer, const struct peer_handshake_
     tcp_wake(peer->tcp);
 }
 
-/* Tell the peer where the old connection ends, and continue the stream on the new one, even in mid-message (P5). */
+/* Tell the peer where the old connection ends, and continue the stream on the new one, even in mid-message. */
 static void attempt_take_over(struct peer *peer)
 {
     uint8_t count[RENEWAL_COUNT_BYTES];
@@ -501,7 +501,7 @@ void tcp_dialled_event(struct connection *c, bool readable, bool failed)
         tcp_connection_poll(c, UV_READABLE);
 }
 
-/* Disconnect a peer with an invalid certificate (P4), or schedule a renewal once the previous one has finished (P5). */
+/* Disconnect a peer with an invalid certificate (P4), or schedule a renewal once the previous one has finished. */
 void tcp_out_check_certificates(struct peer *peer)
 {
     struct connection *c = peer->out;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* internal.h - the state that tcp.c, dial.c, accept.c and unidentified.c share. Thread: loop.
  *
- * P5: a renewal moves the stream of messages to a connection with the current certificates. The node notices nothing.
+ * A renewal moves the stream of messages to a connection with the current certificates. The node notices nothing.
  *
  *   dialler                                                    acceptor
  *      <-- old connection: RENEWAL_REQUEST ------------------- only if the acceptor's files have changed
@@ -90,7 +90,7 @@ struct peer {
     uv_getaddrinfo_t resolving;
     /* resolving_stale: the request is for a previous address of this peer */
     bool is_resolving, resolving_stale;
-    bool has_dialled_name;         /* the last attempt used the host name rather than an IP address (P8) */
+    bool has_dialled_name;         /* the last attempt used the host name rather than an IP address */
     uint32_t attempts;             /* selects among the addresses of a host name */
     uint64_t dialled_ms, retry_ms; /* when the last attempt began, and when the next is due */
     uint32_t backoff_ms;
@@ -98,7 +98,7 @@ struct peer {
 
     struct connection *in;        /* NULL = not connected; `receive` may still hold messages */
     struct connection *successor; /* the next `in`, during a renewal */
-    struct in6_addr in_host;      /* P8: where the sender of `in` listens; zeros = not known */
+    struct in6_addr in_host;      /* where the sender of `in` listens; zeros = not known */
     uint64_t in_boot;
     raft_member in_member; /* sender of the messages in `receive` */
     bool hung_up;          /* next() returns MESSAGE_HANGUP when `receive` is empty */
@@ -106,7 +106,7 @@ struct peer {
     struct transport_peer_status status;
 };
 
-/* The lines logged in the current minute, to suppress repeats (P6). */
+/* The lines logged in the current minute, to suppress repeats. */
 struct complaints {
     uint32_t checksums[COMPLAINTS_MAX];
     unsigned count;
@@ -157,7 +157,7 @@ void tcp_wake(struct tcp *tcp);
 void tcp_handle_gone(struct tcp *tcp);
 /* Start the timer for the earliest deadline. */
 void tcp_timer_arm(struct tcp *tcp);
-/* Log a line, unless it is a repeat or this minute's limit has been reached (P6). */
+/* Log a line, unless it is a repeat or this minute's limit has been reached. */
 void tcp_complain(struct tcp *tcp, struct complaints *said, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 

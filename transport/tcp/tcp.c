@@ -14,7 +14,7 @@
  * Every wait is limited: an outgoing attempt by CONNECT_MS, an incoming handshake by HANDSHAKE_MS, unacknowledged
  * bytes by PROGRESS_MS, and an idle connection to a dead host by TCP keepalive.
  *
- * The rules P1 to P8 are in transport/README.md. Source: tcp(7); Raft thesis 10.2 (pipelining). */
+ * The P rules are in transport/README.md. Source: tcp(7); Raft thesis 10.2 (pipelining). */
 #include "transport/tcp/tcp.h"
 
 #include <arpa/inet.h>

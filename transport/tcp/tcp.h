@@ -8,7 +8,7 @@
 #include "proto/tls/tls.h"
 #include "transport/transport.h"
 
-/* P6: receives the reasons why TLS failed. */
+/* Receives the reasons why TLS failed. */
 struct tcp_reporter {
     void *context;
     void (*log)(void *context, const char *text);

@@ -34,7 +34,7 @@ const TIMER_MS_MAX = 2 ** 31 - 1; // with a longer delay, setTimeout() fires imm
 const KEY_MS = 30000; // half of the minimum time for which a cluster keeps an idempotency key
 const QUERY_LOSSES_MAX = 2;
 
-// An attempt at these methods lasts as long as the node answers pings (C11). The other methods wait by design, for
+// An attempt at these methods lasts as long as the node answers pings. The other methods wait by design, for
 // jobs, replies or moving entities. Retrying those runs no handler twice, but the jobs of an abandoned Take return only
 // when their leases expire.
 const PINGED = /^(Lockstep\/|Entities\/(Read|Show|List))/;
@@ -303,7 +303,7 @@ class Cluster {
     this.leader.retire();
   }
 
-  /** New calls use renewed certificates (K3). */
+  /** New calls use renewed certificates. */
   #renewIdentity() {
     if (this.#identity.renew(1000)) this.retireAll();
   }
@@ -341,7 +341,7 @@ class Cluster {
   /**
    * Call use() with a connection that has capacity, and resolve to its result, or to undefined if there is no such
    * connection. use() runs synchronously with the check, so no other request can take the capacity. Throws
-   * HandshakeFailed once all endpoints have failed, if TLS is one of the causes (K1).
+   * HandshakeFailed once all endpoints have failed, if TLS is one of the causes.
    * @type {<T>(endpoint: string, request: Request, use: (connection: Connection) => Promise<T>) => Promise<T |
    * undefined>}
    */

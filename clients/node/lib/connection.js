@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // gRPC calls on one HTTP/2 connection. A Connection is dialled once, and never reconnects. It accepts calls only after
-// the node's settings have arrived, so a failed handshake never makes an outcome unknown (K1).
+// the node's settings have arrived, so a failed handshake never makes an outcome unknown.
 'use strict';
 
 const dns = require('node:dns/promises');
@@ -73,7 +73,7 @@ class Call {
 
   /**
    * Resolve to the next message, or to a Failure if the call ends or no message arrives in time. With `pings`, the
-   * timeout restarts whenever the node confirms that it is serving (C11).
+   * timeout restarts whenever the node confirms that it is serving.
    * @param {number} timeoutMs
    * @returns {Promise<Buffer | Failure>}
    */

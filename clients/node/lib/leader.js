@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Finds the leader, so that requests avoid the hop through a follower (C12). The search runs in the background, and
+// Finds the leader, so that requests avoid the hop through a follower. The search runs in the background, and
 // only while the client is in use. Until it succeeds, the application's endpoints serve all requests.
 //
 // The result is a connection instead of an address. Behind a load balancer or a forwarded port, the next dial of the

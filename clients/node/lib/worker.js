@@ -2,7 +2,7 @@
 // A worker takes jobs from a queue, runs a handler for each, and sends the handler's answer.
 //
 // It survives outages, and resends an answer until the cluster accepts it, which is safe because only the first answer
-// counts (Y17). Once a handler has succeeded, its job is never reported as failed, because it would run again. An
+// counts (BG2). Once a handler has succeeded, its job is never reported as failed, because it would run again. An
 // answer that the cluster rejects becomes a dead letter instead.
 'use strict';
 
@@ -175,7 +175,7 @@ class Worker {
   }
 
   /**
-   * Leases do not expire during an outage (Y16), so only the cluster can tell that a lease is lost.
+   * Leases do not expire during an outage, so only the cluster can tell that a lease is lost.
    * @param {Task} task
    */
   #keepLease(task) {
@@ -262,7 +262,7 @@ class Worker {
       } catch (error) {
         if (error instanceof Refused && error.code === Code.ABSENT) break;
 
-        // These errors would recur for every job, so they stop the worker (K2).
+        // These errors would recur for every job, so they stop the worker.
         if (error instanceof Denied || error instanceof HandshakeFailed) this.#die(error);
         else if (!(error instanceof Unavailable)) throw error;
         await sleep(RETRY_MS);

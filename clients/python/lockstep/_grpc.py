@@ -4,7 +4,7 @@
 The h2 library implements HTTP/2 without I/O or threads, so unlike grpcio it works after a fork and under gevent.
 
 A Connection is dialled once, and never reconnects. It accepts calls only after the node's settings have arrived, so a
-failed handshake never makes an outcome unknown (K1).
+failed handshake never makes an outcome unknown.
 """
 
 import asyncio
@@ -96,7 +96,7 @@ class Call:
     async def read(self, seconds: float, pings: bool = False) -> bytes:
         """Return the next message. Raises Failure at the end of the call, or if no message arrives in time.
 
-        With `pings`, the timeout restarts whenever the node confirms that it is serving (C11).
+        With `pings`, the timeout restarts whenever the node confirms that it is serving.
         """
         self._note_silence(seconds / SILENCE_STEPS, SILENCE_STEPS, time.monotonic(), pings)
         try:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Follows the cluster's membership, so that a client outlives the nodes that its application has listed (C16).
+"""Follows the cluster's membership, so that a client outlives the nodes that its application has listed.
 
 The members' addresses are a last resort. Behind a load balancer they are unreachable, and dialling them during every
 election would only delay the requests.

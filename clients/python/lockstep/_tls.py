@@ -89,7 +89,7 @@ class Identity:
             return False  # the files are half replaced, so the previous content stays
 
     def check_uris(self, certificate: Any) -> None:
-        """If node_uris is set, raise an SSLError unless the node's certificate has one of those URIs (K5)."""
+        """If node_uris is set, raise an SSLError unless the node's certificate has one of those URIs (C17)."""
         if not self.node_uris:
             return
 

@@ -2,7 +2,7 @@
 """Workers take jobs from a queue, run a handler for each, and send the handler's answer.
 
 A worker survives outages. It resends an answer until the cluster accepts it, which is safe because only the first
-answer counts (Y17). Once a handler has succeeded, its job is never reported as failed, because it would run again. An
+answer counts (BG2). Once a handler has succeeded, its job is never reported as failed, because it would run again. An
 answer that the cluster rejects becomes a dead letter instead.
 """
 

@@ -160,7 +160,7 @@ static void carrier_published(void *context, const struct lockstep_result *resul
     if (result->error != 0 || result->code != 0) carrier.members[0] = 0;
 }
 
-/* Publish the home shard's endpoints when its membership changes. Only the leader's view counts (SH13). */
+/* Publish the home shard's endpoints when its membership changes. Only the leader's view counts. */
 static void carrier_publish_members(void *context, const struct lockstep_result *result,
                                     const struct lockstep_status *status)
 {

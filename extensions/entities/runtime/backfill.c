@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backfill.c - finishes an upgrade in the background (DK18).
+/* backfill.c - finishes an upgrade in the background.
  *
  * Each tick takes one step. It first deletes the entries of dropped indexes, which frees space. Then a cursor passes
  * over the entities of each changed type, rewrites those with an old layout, and adds them to new indexes.
@@ -20,7 +20,7 @@ static int64_t backfill_growth(const struct entities *e, const struct slot *slot
     return (int64_t)row_bytes(slot->row) - row_bytes(&slot->stored) + indexes_missing_bytes(e, slot);
 }
 
-/* Like a timer, a backfill is accepted work, and may grow the state to twice the quota (Y40). Beyond that it continues
+/* Like a timer, a backfill is accepted work, and may grow the state to twice the quota. Beyond that it continues
  * as long as it adds nothing, so that a rollback or a dropped field can free a full state. */
 static bool backfill_needs_space(const struct entities *e, uint8_t number)
 {
@@ -151,7 +151,7 @@ static void backfill_warn_of_indexes(const struct entities *e, struct runtime_ch
     }
 }
 
-/* The restore has already proved that every entity can be converted, so only warnings remain (DK17). */
+/* The restore has already proved that every entity can be converted, so only warnings remain (BG5). */
 int backfill_check_rows(void *machine, struct runtime_check *check)
 {
     backfill_warn_of_quota(machine, check);

@@ -17,7 +17,7 @@
 #include "lockstep/errors.h"
 #include "extensions/entities/runtime/internal.h"
 
-/* Handle a client's message (Y9). A rejection goes straight to the client, so there is no return and no dead letter. */
+/* Handle a client's message. A rejection goes straight to the client, so there is no return and no dead letter. */
 static int32_t request_run(struct entities *e, const struct envelope *envelope, const void *record)
 {
     /* Control messages need the `operate` permission, which only AskAsOperator checks (Y31). */
@@ -154,8 +154,8 @@ static void request_dry_run(struct entities *e, const void *request)
     e->has_error = false;
 }
 
-/* Enforce the quota with a dry run. Above the quota, a client's command is rejected if it would grow the state
- * (Y26). Above twice the quota, a worker's answer that would do so becomes a waiting message (Y40). */
+/* Enforce the quota with a dry run. Above the quota, a client's command is rejected if it would grow the state.
+ * Above twice the quota, a worker's answer that would do so becomes a waiting message. */
 static int32_t request_admit(struct entities *e, const struct request *request)
 {
     const enum pb_kind kind = request->kind;
@@ -385,7 +385,7 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
     }
 
     types_prepare(e, host->definition);
-    buffer_open(&e->run_queue->envelopes, INT32_MAX); /* Y5 sets the limits */
+    buffer_open(&e->run_queue->envelopes, INT32_MAX); /* a command's budget sets the limits */
     buffer_open(&e->run_queue->records, INT32_MAX);
     *ret_machine = e;
     return 0;

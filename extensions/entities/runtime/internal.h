@@ -32,7 +32,7 @@ struct restored_type {
 };
 
 /* Give this version's types their states, and take the old layouts that they need. Returns false, with the reason in
- * e->why, if data would be lost. If a type has more entities than a command may visit (Y5), its new indexes are left to
+ * e->why, if data would be lost. If a type has more entities than a command may visit, its new indexes are left to
  * the backfill. `reader` takes the warnings for the operator. */
 bool migration_run(struct entities *e, struct restored_type *types, uint32_t count, struct lockstep_reader *reader);
 

@@ -10,7 +10,7 @@
  * scan, and an entry without its phase in an index. It has no ids, because those differ between shards.
  *
  * The checksum also covers the request's arguments, to catch a cursor that is used with a different list. It need
- * not resist forgery, because a forged place only moves the client within its own list (Y18 and Y38 in README.md). */
+ * not resist forgery, because a forged place only moves the client within its own list (Y18 in README.md). */
 #include <sys/param.h>
 #include <xxhash.h>
 
@@ -91,7 +91,7 @@ static bool listing_choose_index(struct listing *listing)
         if (!slice_is(by, index->by)) continue;
         lacks_phase |= index->has_phase && !has_phase;
 
-        /* An incomplete index would omit entities (DK19). */
+        /* An incomplete index would omit entities (BG6). */
         if (!type->state.indexes[index - type->indexes].is_complete) {
             is_building |= has_phase || !index->has_phase;
             continue;
@@ -295,7 +295,7 @@ static bool listing_scan_bucket(struct listing *listing, uint32_t bucket, const 
 }
 
 /* Write one page of a scan. The page ends before the first bucket that this shard does not serve, and the request
- * for the next page is redirected to that bucket's owner (SH11). */
+ * for the next page is redirected to that bucket's owner. */
 static int32_t listing_scan(struct listing *listing)
 {
     struct entities *e = listing->e;
@@ -457,7 +457,7 @@ static bool listing_walk_index(struct listing *listing)
 }
 
 /* Read a page from the local index, and merge it with the entities that other shards have contributed. Returns a
- * redirect if some buckets are still missing (SH11). */
+ * redirect if some buckets are still missing. */
 static int32_t listing_gather(struct listing *listing)
 {
     struct cursor *cursor = &listing->cursor;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* migration.c - matches the types of a restored snapshot with those of this version.
  *
- * Every upgrade passes through a restore (U3). Types, phases and indexes that both versions have keep their ids, so
+ * Every upgrade passes through a restore. Types, phases and indexes that both versions have keep their ids, so
  * their pairs stay as they are. A changed record or timer adds an old layout (store/layouts.c), and that or a new index
  * starts a backfill (backfill.c). If the version is the same, nothing changes.
  *
@@ -26,7 +26,7 @@ static uint8_t migration_take_id(uint64_t *used)
     return id;
 }
 
-/* Read the next entity of a type in the snapshot's layout. A long pass must not look like a hang (X9). */
+/* Read the next entity of a type in the snapshot's layout. A long pass must not look like a hang. */
 static bool migration_next(struct entities *e, const struct type *type, struct row_cursor *cursor, struct slot *ret)
 {
     e->host->progress(e->host->context);
@@ -122,7 +122,7 @@ static bool migration_check_forgotten(struct entities *e, const struct type *typ
     return true;
 }
 
-/* That check grows with the state, unlike the rest of an upgrade. So the operator learns of it beforehand (U16). */
+/* That check grows with the state, unlike the rest of an upgrade. So the operator learns of it beforehand. */
 static void migration_warn_of_check(const struct entities *e, const struct type *type, uint64_t count,
                                     struct lockstep_reader *reader)
 {

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* report.c - fills struct application, when the node asks. Nothing here is state. Rule: O8 statistics-on-request. */
+/* report.c - fills struct application, when the node asks. Nothing here is state. */
 #include "extensions/entities/runtime/internal.h"
 
 static void report_type(const struct entities *e, uint8_t number, struct application_type *ret)

@@ -3,7 +3,7 @@
  * module has no I/O and no clock: the caller sends the requests and reports the results. Thread: one.
  *
  * A relay has no durable state, and every request may be lost, delayed or repeated. Any number of relays may
- * therefore run for one shard (SH5). The caller must send queries as linearizable reads. */
+ * therefore run for one shard. The caller must send queries as linearizable reads. */
 #ifndef LOCKSTEP_EXTENSIONS_ENTITIES_SHARDS_RELAY_H
 #define LOCKSTEP_EXTENSIONS_ENTITIES_SHARDS_RELAY_H
 

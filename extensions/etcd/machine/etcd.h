@@ -43,7 +43,7 @@ struct etcd_head {
     int64_t freed;     /* changes up to this revision may be missing */
     int64_t thinned;   /* the old versions of the changes up to this revision may be missing */
     int64_t thinning_revision, thinning_index; /* the position of the change whose old version is freed next */
-    int64_t aged;                              /* changes up to this revision are past their grace period (ET5) */
+    int64_t aged;                              /* changes up to this revision are past their grace period */
     int64_t in_grace;                          /* becomes `aged` at grace_end_ns */
     uint64_t grace_end_ns;                     /* by clock_ns */
     int64_t lead;                      /* ET9: how far jumps are ahead of the time, after an import or a rewind */
@@ -145,7 +145,7 @@ void etcd_write_bytes(struct etcd *etcd, uint32_t field, struct lockstep_bytes b
 size_t etcd_write_open(struct etcd *etcd, uint32_t field);
 void etcd_write_close(struct etcd *etcd, size_t opened);
 
-/* Add field 1, a ResponseHeader (ET8). Within a Txn's response, a header has only the revision. */
+/* Add field 1, a ResponseHeader. Within a Txn's response, a header has only the revision. */
 void etcd_write_header(struct etcd *etcd, int64_t revision, int64_t member_id);
 
 /* Hand the buffer to lockstep. No nested message may be open. */
@@ -212,7 +212,7 @@ static inline struct lockstep_bytes etcd_after(struct lockstep_bytes bytes, size
     return (struct lockstep_bytes){(const uint8_t *)bytes.at + offset, bytes.count - offset};
 }
 
-/* --- store.c: keys and their history (ET2) --- */
+/* --- store.c: keys and their history --- */
 
 /* A request's key and range_end. */
 struct etcd_span {
@@ -331,7 +331,7 @@ int etcd_run(struct lockstep_state *state, struct lockstep_bytes request,
  * count as compacted (ET9, ET10). */
 void etcd_revision_jump(struct etcd *etcd, int64_t revision);
 
-/* The most that the aged history may use (ET6). Only in a command or a tick. */
+/* The most that the aged history may use. Only in a command or a tick. */
 static inline uint64_t etcd_history_bytes_max(const struct etcd *etcd)
 {
     return etcd->before.quota_bytes / 4;

@@ -9,7 +9,7 @@
  * "Live data" is the current keys and leases, and the "history" is the past changes and the versions that they
  * replaced. Both share the quota, and the history gives way as live data grows.
  *
- * Rules, defined in README.md: ET5 compaction-with-grace; ET6 bounded; ET7 lease-clock; ET9 another-incarnation. */
+ * Rules, defined in README.md: ET7 lease-clock; ET9 another-incarnation. */
 #include "etcd.h"
 
 #define GRACE_NS           (10 * ETCD_SECOND_NS)
@@ -18,7 +18,7 @@
 #define CLOCK_STEP_NS_MAX  ETCD_SECOND_NS
 #define JUMP_EPOCH_NS      (UINT64_C(1767225600) * ETCD_SECOND_NS) /* ET9: the beginning of 2026 */
 #define JUMP_REVISIONS_MIN 100000 /* a second's worth: a larger jump would run ahead of the time */
-#define RESERVE_DIVISOR    128    /* ET6: live data leaves this part of the quota free */
+#define RESERVE_DIVISOR    128    /* live data leaves this part of the quota free */
 
 static const uint8_t head_table = ETCD_HEAD;
 static const struct lockstep_bytes head_key = {&head_table, 1}, timer_name = {"clock", 5};
@@ -78,7 +78,7 @@ static void etcd_begin(struct etcd *etcd, struct lockstep_state *state)
     if (command->term == head->term && command->time_ns > head->time_ns && !etcd_is_importing(head))
         head->clock_ns += MIN(command->time_ns - head->time_ns, CLOCK_STEP_NS_MAX);
 
-    /* Changes age in two generations, so each change is kept for one to two grace periods (ET5). */
+    /* Changes age in two generations, so each change is kept for one to two grace periods. */
     if (head->clock_ns >= head->grace_end_ns) {
         head->aged = head->in_grace;
         head->in_grace = head->revision;
@@ -113,7 +113,7 @@ static bool etcd_history_is_too_long(const struct etcd *etcd)
 }
 
 /* Free one change or one old version. Returns false if the rest of the history may stay for now. `is_over_quota`
- * says that the runtime would reject the command as things stand; only then are recent changes given up (ET5, ET6). */
+ * says that the runtime would reject the command as things stand; only then are recent changes given up. */
 static bool etcd_history_shorten(struct etcd *etcd, bool is_over_quota)
 {
     const uint64_t free_bytes = etcd_free_bytes(etcd);
@@ -126,8 +126,8 @@ static bool etcd_history_shorten(struct etcd *etcd, bool is_over_quota)
     return is_over_quota && etcd_free_oldest(etcd, INT64_MAX);
 }
 
-/* Enforce the limits on live data and history (ET6). Once the history is empty, a command that adds no live data has
- * not raised the usage, so the runtime accepts the command (MS6). After an operator lowers the quota, each command
+/* Enforce the limits on live data and history. Once the history is empty, a command that adds no live data has
+ * not raised the usage, so the runtime accepts the command. After an operator lowers the quota, each command
  * frees only a bounded part of the excess. */
 static void etcd_enforce_limits(struct etcd *etcd)
 {
@@ -215,7 +215,7 @@ void etcd_serve_compact(struct etcd *etcd, struct lockstep_bytes bytes)
     }
 
     /* Only move the boundary for reads. Ticks free the history later, so a large compaction does not block commands,
-     * and a watch that lags slightly is not cancelled (ET5). */
+     * and a watch that lags slightly is not cancelled. */
     head->compacted = revision;
     etcd_write_header(etcd, head->revision, 0);
 }

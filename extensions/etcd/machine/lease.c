@@ -85,7 +85,7 @@ void etcd_lease_import(struct etcd *etcd, int64_t id, int64_t ttl_s, int64_t rem
     etcd_lease_renew(etcd, &lease, remaining_s);
 }
 
-/* Whether a lease has this id, or the keys of an expired one still do (ET13). */
+/* Whether a lease has this id, or the keys of an expired one still do. */
 static bool etcd_lease_id_is_taken(struct etcd *etcd, int64_t id)
 {
     struct etcd_key key;
@@ -123,7 +123,7 @@ void etcd_leases_expire(struct etcd *etcd)
 {
     struct lockstep_range deadlines = etcd_range_deadlines();
 
-    /* A tick must never be rejected (ET13), and needs the other half of the limit to free history. */
+    /* A tick must never be rejected, and needs the other half of the limit to free history. */
     const uint64_t changed_bytes_max = lockstep_write_bytes_max(etcd->state) / 2;
 
     /* Bound the work of a tick, counting each lease and each deleted key. */

@@ -12,7 +12,7 @@ enum {
 
 /* --- refusals --- */
 
-/* Clients compare the texts that begin with "etcdserver" (ET1). */
+/* Clients compare the texts that begin with "etcdserver". */
 static const struct {
     int status;
     const char *text;

@@ -5,9 +5,9 @@
  * heap, with ties in key order.
  *
  * Large results are bounded in two ways. With a limit, the response ends at PAGE_BYTES and sets `more`, because such
- * a client can ask for the next page (ET11). Without a limit the client expects everything, so a result in key order
+ * a client can ask for the next page. Without a limit the client expects everything, so a result in key order
  * is written in "parts": several steps that read the same revision and together form one gRPC message, with commands
- * running in between (ET12). */
+ * running in between. */
 #include "etcd.h"
 
 enum {
@@ -181,7 +181,7 @@ static bool etcd_page_is_full(const struct etcd *etcd, const int64_t *options)
     return options[RANGE_LIMIT] > 0 && etcd->written_bytes >= PAGE_BYTES;
 }
 
-/* --- a list without a limit (ET12) --- */
+/* --- a list without a limit --- */
 
 /* The cursor between two parts. The span of the keys that are left follows: its key, and then its end. */
 struct etcd_list {
@@ -276,7 +276,7 @@ static int64_t etcd_range_by_key(struct etcd *etcd, const int64_t *options, stru
         }
         wanted++;
 
-        /* Without a limit the client does not expect pages, so send one response in several parts (ET12). */
+        /* Without a limit the client does not expect pages, so send one response in several parts. */
         if (etcd->written_bytes >= PAGE_BYTES) {
             etcd_list_announce(etcd, options, &scan, version, count);
             return 0;

@@ -191,7 +191,7 @@ bool etcd_find_before(struct etcd *etcd, struct lockstep_bytes key, struct etcd_
     if (position.revision > etcd->head.revision) return false;
 
     /* Old versions are keyed by the position at which they were replaced. The first one replaced at or after
-     * `position` is the answer, provided that it already existed (ET2). */
+     * `position` is the answer, provided that it already existed. */
     struct etcd_key from;
     struct lockstep_range old = {.from = etcd_key_old_until(&from, key, position)};
     old.prefix = (struct lockstep_bytes){from.bytes, from.count - POSITION_BYTES};
@@ -373,8 +373,7 @@ static struct etcd_position etcd_record(struct etcd *etcd, enum etcd_change_kind
     change.count = 1;
     etcd_history_add(etcd, etcd_key_change(&key, position), etcd_key_add(&change, name));
 
-    /* Each copy of an old version holds memory until the call ends. In a huge revision, compact instead of copying
-     * (ET6). */
+    /* Each copy of an old version holds memory until the call ends. In a huge revision, compact instead of copying. */
     if (old != NULL && etcd_revision_is_huge(etcd))
         head->compacted = head->thinned = head->revision;
     else if (old != NULL)
@@ -423,7 +422,7 @@ void etcd_delete(struct etcd *etcd, const struct etcd_version *old)
     enum { KEY_COPIES_MAX = 5, OVERHEAD_BYTES_MAX = 8 * LOCKSTEP_STATE_OVERHEAD_BYTES };
     etcd->changed_bytes += KEY_COPIES_MAX * old->key.count + OVERHEAD_BYTES_MAX;
 
-    /* Refuse before the runtime does, with a status that etcd's clients know. A tick stops earlier (ET13). */
+    /* Refuse before the runtime does, with a status that etcd's clients know. A tick stops earlier. */
     if (etcd->changed_bytes > lockstep_write_bytes_max(etcd->state) / 4 * 3)
         (void)etcd_refuse(etcd, ETCD_TOO_MANY_DELETIONS);
 

@@ -7,8 +7,7 @@
  *
  * A step decodes the cursor, handles the client's request if there is one, sends each watch its missing changes from
  * the history, and encodes the next cursor. Past and new events thus take the same path, and no event can fall
- * between catching up and following. A watch whose changes have been freed is cancelled as compacted (ET3 to ET5 in
- * README.md). */
+ * between catching up and following. A watch whose changes have been freed is cancelled as compacted. */
 #include <stdlib.h>
 
 #include "etcd.h"
@@ -397,7 +396,7 @@ static void etcd_watch_send_events(struct etcd *etcd, struct etcd_watch *watch)
     while (etcd_walk_next(etcd, &walk)) {
         const int64_t revision = walk.position.revision;
 
-        /* Stop only between two revisions, so that the client receives each revision whole (ET3). */
+        /* Stop only between two revisions, so that the client receives each revision whole. */
         if (entered != 0 && entered != revision && etcd_step_is_full(etcd)) {
             next = revision;
             break;

@@ -54,7 +54,7 @@ static int sql_run_init(struct lockstep_state *state)
     return result == 0 && plugin.author->init != NULL ? plugin.author->init(state) : result;
 }
 
-/* A dry run detects a forgotten version text only if convert() changes nothing for an invented version (MS7). */
+/* A dry run detects a forgotten version text only if convert() changes nothing for an invented version. */
 static int sql_run_convert(struct lockstep_state *state, const char *from_version)
 {
     const int result = strcmp(from_version, plugin.restored_version) == 0 ? sql_migrate(plugin.migrations) : 0;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dry_run.c - tells the dry run of an upgrade what the migrations mean for the data (U16). */
+/* dry_run.c - tells the dry run of an upgrade what the migrations mean for the data. */
 #include <stdio.h>
 
 #include "lockstep/errors.h"

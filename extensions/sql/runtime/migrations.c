@@ -88,7 +88,7 @@ int sql_migrate(const char *const *scripts)
         return 0;
     }
 
-    /* This comes before any rejection, so that a dry run also notices a wrong list under the old version text (MS7). */
+    /* This comes before any rejection, so that a dry run also notices a wrong list under the old version text. */
     lockstep_put(state, lockstep_text(SQL_MIGRATIONS_KEY), (struct lockstep_bytes){hashes, count * sizeof *hashes});
 
     char why[256];

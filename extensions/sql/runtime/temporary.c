@@ -106,7 +106,7 @@ int sql_temporary_close(sqlite3_file *base)
 /* --- the rollback journal ---
  *
  * SQLite needs its journal to undo a failed statement or a savepoint within a call. The journal is a header, followed
- * by a record with the old content of each changed page. The map keeps that content until the call ends (MS3), so only
+ * by a record with the old content of each changed page. The map keeps that content until the call ends, so only
  * its address is stored here. That halves the memory of a large transaction.
  * Source: https://www.sqlite.org/fileformat2.html, 3 "The Rollback Journal". */
 

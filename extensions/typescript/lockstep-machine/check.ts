@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The dry run's check of the existing rows (DK17). It converts each row as a backfill would, and keeps nothing.
+// The dry run's check of the existing rows (BG5). It converts each row as a backfill would, and keeps nothing.
 import { Backfill, Budget, countOf, pairsOf } from './backfill.js';
 import { native } from './host.js';
 import type { Host } from './host.js';

@@ -213,7 +213,7 @@ export function serve(exports: Record<string, any>, host: Host, fingerprints: Re
         // An invariant that cannot be evaluated yet is not violated.
         if (kind === 'invariant' && error instanceof IncompleteIndex) return [0, ''];
 
-        // No client would retry these calls, so they wait for the index (DK19).
+        // No client would retry these calls, so they wait for the index (BG6).
         const canWait = kind === 'timer' || kind === 'answer' || kind === 'failure';
         if (canWait && error instanceof IncompleteIndex) return [PENDING, error.message];
         if (error instanceof Refused) return [error.code, error.message];

@@ -351,7 +351,7 @@ export class Table<Row extends { id: Id }> extends Part {
     return { row, text, isChecked: true };
   }
 
-  // The fields that a migration must keep (DK19). An older index counts even while it is incomplete. It may become
+  // The fields that a migration must keep (BG6). An older index counts even while it is incomplete. It may become
   // complete between the dry run and the switch, and the migration would then fail on every row.
   #fixedFields(backfill: Backfill, olderIndexes: string[]): string[] {
     const fields = ['id'];
@@ -382,7 +382,7 @@ export class Table<Row extends { id: Id }> extends Part {
     return error;
   }
 
-  // An incomplete index would give a wrong answer (DK19). A blocking migration cannot wait, so it completes the index.
+  // An incomplete index would give a wrong answer (BG6). A blocking migration cannot wait, so it completes the index.
   // It may be about to remove duplicates, so those are looked for afterwards.
   #requireComplete(index: string): void {
     const backfill = Backfill.load(this.reader, this.name);

@@ -7,7 +7,7 @@
  *
  * The heap is restored after each call (TS1), so this file frees no JavaScript values, and may leave QuickJS by
  * longjmp(). Calls are limited by step counts, which are equal on all replicas (TS2). An exception or a limit fails
- * only the current call (TS4). */
+ * only the current call. */
 #include "extensions/typescript/runtime/engine.h"
 
 #include <setjmp.h>
@@ -243,7 +243,7 @@ static int engine_call(struct lockstep_state *state, const struct call *call)
 }
 
 /* Name the call after the export that it will run. That is the first word of `NAME ARGUMENT`, of {"NAME":ARGUMENT},
- * and of a timer's NAME/KEY. A word that is no export is ignored, so clients cannot create labels (O13). */
+ * and of a timer's NAME/KEY. A word that is no export is ignored, so clients cannot create labels. */
 static void engine_name_call(struct lockstep_state *state, const char *kind, struct lockstep_bytes request)
 {
     const uint8_t *text = request.at;

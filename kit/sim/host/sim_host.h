@@ -54,7 +54,7 @@ struct sim_host {
     const struct lockstep_machine *(*load)(struct sim_host *host, const struct version_id *id);
     uint64_t map_faults; /* processes that have exited because their map failed */
     bool has_cold_cache; /* the state machines appear to wait for the disk */
-    bool cannot_map_log; /* the host's machines get copies of all entries (J9) */
+    bool cannot_map_log; /* the host's machines get copies of all entries */
 
     /* H9. The driver may change these at any time. */
     uint32_t interrupts_per_1000;          /* of the polls of queries */

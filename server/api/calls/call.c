@@ -144,7 +144,7 @@ void call_finish_with(struct call *call, enum grpc_status status, const char *me
     size_t count = 0;
 
     /* The trailer "not-appended" describes only the last attempt, so drop that trailer if an earlier attempt may
-     * have been applied. Otherwise the client would consider a retry safe, and could apply the command twice (HE2). */
+     * have been applied. Otherwise the client would consider a retry safe, and could apply the command twice (SV28). */
     for (size_t i = 0; i < pair_count; i++)
         if (!call->may_be_applied || !slice_equals(pairs[i].value, slice_of("not-appended")))
             trailers[count++] = pairs[i];

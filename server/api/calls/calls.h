@@ -68,7 +68,7 @@ struct call {
     TAILQ_ENTRY(call) queue_link;
 
     uint32_t work;     /* slot in api->works, of a unary call or a service call */
-    struct key_id key; /* the idempotency key (SV11); zero: none */
+    struct key_id key; /* the idempotency key (E11); zero: none */
     bool unary;
     bool has_default_deadline; /* the client set no deadline, so the server may extend the default */
     bool key_is_brief;         /* the client asked for a short-lived key with `lockstep-key-minutes: 1` */
@@ -161,7 +161,7 @@ uint64_t call_left_ns(const struct call *call, unsigned answer_ms);
 void call_lift_default_deadline(struct call *call);
 void call_move_deadline(struct call *call, uint64_t deadline_ns); /* of a unary call */
 
-/* The session and seq that represent the call's idempotency key (SV11), or zero if there is no key. */
+/* The session and seq that represent the call's idempotency key (E11), or zero if there is no key. */
 struct key_id call_key(const struct call *call, uint32_t kind);
 
 /* Move the call to the end of this queue; NULL: into no queue. */

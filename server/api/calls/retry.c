@@ -6,7 +6,7 @@
  * server/api/README.md).
  *
  * Each attempt submits another copy of the command. That is safe in two cases: the earlier copies certainly had no
- * effect, or the command has a session or an idempotency key, so that the cluster applies at most one copy (SV11 in
+ * effect, or the command has a session or an idempotency key, so that the cluster applies at most one copy (E11 in
  * statemachine/README.md). */
 #include <string.h>
 #include <sys/param.h>
@@ -15,7 +15,7 @@
 
 enum { RETRY_WAIT_MS = 3000 };
 
-/* Whether the cluster would deduplicate a second copy of the command. Idempotency keys expire (SV11), so rely on a
+/* Whether the cluster would deduplicate a second copy of the command. Idempotency keys expire (E11), so rely on a
  * key for only half of its lifetime. */
 static bool retry_may_repeat(const struct call *call)
 {

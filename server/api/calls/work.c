@@ -6,7 +6,7 @@
  * answer is dropped.
  *
  * A work is charged to the connection and to the client's quota until the node has answered. A client therefore
- * cannot evade the limits by cancelling calls or by reconnecting (Z1). */
+ * cannot evade the limits by cancelling calls or by reconnecting. */
 #include "server/api/calls/calls.h"
 
 static bool connection_is_at_command_limit(const struct connection *connection)

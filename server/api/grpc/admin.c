@@ -64,7 +64,7 @@ bool api_locate_write(struct api *api, bool has_peer_addresses, struct buffer *t
     return pb_append(to, &response);
 }
 
-/* Ordinary clients may call Locate, so the response omits the peer addresses (K4). */
+/* Ordinary clients may call Locate, so the response omits the peer addresses. */
 static void locate_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     (void)bytes, (void)n; /* LocateRequest has no fields */
@@ -90,7 +90,7 @@ static void ping_message(struct call *call, const uint8_t *bytes, size_t n)
     struct api *api = call_api(call);
     node_status_read(api->node, &api->status);
 
-    /* A failed ping makes the client try another node, which may have better luck reaching the other shards (SV26). */
+    /* A failed ping makes the client try another node, which may have better luck reaching the other shards. */
     bool is_serving = node_is_serving(api->node, &api->status);
     if (node_shards(api->node) != 0) connection_visit_calls(call->connection, ping_check_call, &is_serving);
 

@@ -177,7 +177,7 @@ static int entity_watch_take_response(struct call *call, const struct pb_watch_r
 
     if (entity_watch_needs_other_shards(call, response)) entity_watch_set_state(call, WATCH_SHOWING);
 
-    /* Without events, still pass on the bookmark, which shows the client that the watch is alive (W6). */
+    /* Without events, still pass on the bookmark, which shows the client that the watch is alive. */
     if (response->events.count == 0)
         is_sent = entity_watch_store_place(
                       call, (struct lockstep_bookmark){next->cluster_id, next->position, next->number}) &&

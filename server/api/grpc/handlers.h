@@ -34,7 +34,7 @@ void service_calls_serve(struct api *api); /* resume the ready calls, within the
 /* Begin a call of method_of_runtime. `key` is the validated idempotency key, if any. Returns false if out of memory. */
 bool method_call_open(struct call *call, enum pb_kind kind, struct slice key);
 
-/* Keep a Query open until a deferred reply arrives, and then call query_respond() (SV16). */
+/* Keep a Query open until a deferred reply arrives, and then call query_respond(). */
 void method_call_await(struct call *call, const struct reply *pending);
 void method_call_answered(struct call *call, const struct reply *answer);
 void method_calls_serve(struct api *api);         /* resume the ready calls, within the iteration's budget */
@@ -76,7 +76,7 @@ void backup_call_answered(struct call *call, int error, const struct backup_answ
 void change_answered(struct call *call, const struct node_change_result *result);
 
 /* watch.c */
-/* Put the call to sleep until an event after `cursor` passes the filter (SV7). `wake` is also called if events may
+/* Put the call to sleep until an event after `cursor` passes the filter. `wake` is also called if events may
  * have been missed, and at the first timed visit after pause_ms. The prefix is copied, but the filter must stay
  * valid. Returns false if there is no capacity for another watcher. */
 bool watcher_sleep(struct call *call, struct history_cursor cursor, struct lockstep_bytes filter, unsigned pause_ms,

@@ -8,7 +8,7 @@
  *
  * The state machine's reply is already the encoded response. The node's callbacks must not submit new requests, so they
  * only queue the call for method_calls_serve(). A Query for KIND_AWAIT_REPLY also waits here.
- * Rules in ../README.md: SV7 events-wake; SV16 calls-wait-for-replies; SV17 applied-stays-applied; SV18 any-shard.
+ * Rules in ../README.md: SV17 applied-stays-applied; SV18 any-shard.
  *
  * Most calls end after one request. Two kinds may have to wait, and hold no slot in the node while they sleep:
  *
@@ -240,7 +240,7 @@ static void method_call_wake(struct call *call)
 }
 
 /* Sleep until the event occurs. The watch starts right after the position of the last answer, so an event that has
- * occurred since then is not lost (SV7). */
+ * occurred since then is not lost. */
 static void method_call_sleep(struct call *call, const char *event, log_position position)
 {
     const struct history_cursor cursor = {
@@ -253,7 +253,7 @@ static void method_call_sleep(struct call *call, const char *event, log_position
         method_call_give_up(call, GRPC_UNAVAILABLE, "this node has no space for another waiting call");
 }
 
-/* The entity has deferred the reply, so turn the call into an AwaitReply (SV16). `is_local`: this shard has
+/* The entity has deferred the reply, so turn the call into an AwaitReply. `is_local`: this shard has
  * answered. */
 static void method_call_await_reply(struct call *call, const struct reply *answer, bool is_local)
 {
@@ -478,7 +478,7 @@ static int method_call_forward(struct call *call, struct method_request request)
         request.deadline_ms = (uint32_t)MIN(left_ms, FORWARD_DEADLINE_MS);
 
     /* FORWARD_DEADLINE_MS limits only the search for a serving node. A request that is merely slow gets the call's
-     * whole remaining time. Otherwise the client would see a timeout, and submit the slow request again (C11). */
+     * whole remaining time. Otherwise the client would see a timeout, and submit the slow request again. */
     if (request.kind != KIND_GET_QUEUE && request.kind != KIND_AWAIT_REPLY) request.deadline_ms_max = (uint32_t)left_ms;
 
     request.idempotency_key = call->key.seq != 0 && m->kind == KIND_ASK ? m->key : NULL;
@@ -512,7 +512,7 @@ static int method_call_ask_node(struct call *call, struct method_request request
                                          .payload_bytes = (uint32_t)request.bytes.size};
 
     /* Polls may read stale state, because a later change wakes the call again. Other queries are follower reads, so
-     * that their responses need not travel between nodes (SV3). */
+     * that their responses need not travel between nodes. */
     const bool may_be_stale = is_waiting || request.kind != m->kind;
     const struct node_query query = {.kind = command.kind,
                                      .client = command.client,

@@ -7,7 +7,7 @@
  *   response {valid_host = 1, original_request = 2, file_descriptor_response = 4, all_extension_numbers_response = 5,
  *             list_services_response = 6, error_response = 7}
  * Extensions are not searched.
- * See SV12 in ../README.md. */
+ * A state machine's file shadows lockstep's file of the same name. */
 #include <stdio.h>
 #include <string.h>
 

@@ -66,7 +66,7 @@ static bool call_admit(struct call *call)
     return true;
 }
 
-/* Validate the idempotency key, and scope it to the client's name (SV11). Returns false if the call has ended. */
+/* Validate the idempotency key, and scope it to the client's name (E11). Returns false if the call has ended. */
 static bool call_take_key(struct call *call, struct slice text)
 {
     static_assert((int)GRPC_KEY_BYTES_MAX == KEY_TEXT_BYTES_MAX, "the codec passes every valid key on");

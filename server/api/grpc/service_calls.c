@@ -11,9 +11,7 @@
  *                                            DELAYED <─────────────────┘
  *
  * The node's callbacks must not submit new requests, so they only queue the call for service_calls_serve().
- * Rules in ../README.md: SV3 any-node; SV4 wait-for-a-leader; SV5 statuses-for-strangers; SV7 events-wake;
- * SV10 streams-of-commands; SV11 once-by-key; SV22 responses-in-parts; SV25 well-formed-requests;
- * SV27 replies-name-their-cluster.
+ * Rules in ../README.md: SV4 wait-for-a-leader; SV10 streams-of-commands; SV25 well-formed-requests; SV27 replies-name-their-cluster.
  *
  * A step is one run of a query's handler. The cursor is opaque data in which the handler records where to continue,
  * and is stored here between steps. The output of a step arrives from the state machine process in chunks, which are
@@ -54,7 +52,7 @@ struct service_call {
     struct call *call;
     enum lockstep_method_kind kind; /* 0: unknown until the state machine has started */
     bool streams_requests, streams_responses, needs_operate, is_pipelined;
-    bool is_repeated;      /* the answer is replayed for the call's idempotency key (SV11) */
+    bool is_repeated;      /* the answer is replayed for the call's idempotency key (E11) */
     log_position position; /* of the command that was answered last; 0: none */
     STAILQ_HEAD(, service_call_message) messages;
     size_t message_count;   /* received so far, including answered ones */
@@ -71,12 +69,12 @@ struct service_call {
     /* A query. */
     int chunk_error; /* ENOMEM, EPROTO: the chunks are dropped */
     bool is_step_due;
-    bool is_large;    /* the next step was postponed because of its size (SV21) */
+    bool is_large;    /* the next step was postponed because of its size */
     uint64_t origin;  /* identifies the state that the cursor belongs to; 0 before the first step */
     raft_index index; /* of the previous step */
     uint8_t *cursor;  /* followed by the event filter */
     size_t cursor_bytes;
-    uint32_t rest_bytes;      /* still to come of a response that arrives in parts (SV22) */
+    uint32_t rest_bytes;      /* still to come of a response that arrives in parts */
     struct grpc_outbox parts; /* of that response, if it becomes JSON */
 
     size_t path_bytes;
@@ -100,7 +98,7 @@ static void service_call_make_ready(struct service_call *service_call)
         call_enqueue(service_call->call, &service_call_api(service_call)->service_calls.ready);
 }
 
-/* An event or a timeout has made the stream's next step due (SV7). */
+/* An event or a timeout has made the stream's next step due. */
 static void service_call_wake(struct call *call)
 {
     watcher_end(call);
@@ -148,7 +146,7 @@ static void service_call_succeed(struct service_call *service_call)
     service_call_conclude(call, GRPC_OK, "", NULL, 0);
 }
 
-/* End the call with the state machine's own error code and message (SV5). */
+/* End the call with the state machine's own error code and message. */
 static void service_call_refuse(struct call *call, int32_t returned, struct lockstep_bytes why)
 {
     const struct rejection rejection = rejection_of(returned);
@@ -192,7 +190,7 @@ static void service_call_fail(struct service_call *service_call, const struct re
         return;
     }
 
-    /* Generated clients reconnect and resume only after UNAVAILABLE (SV5). */
+    /* Generated clients reconnect and resume only after UNAVAILABLE. */
     bool is_streams_end =
         service_call->streams_responses && (reported.error == LOCKSTEP_EFULL || reported.error == LOCKSTEP_ETIMEDOUT);
     if (is_streams_end || reported.error == LOCKSTEP_ENOTLEADER || reported.error == LOCKSTEP_ECLOSED)
@@ -348,8 +346,8 @@ static int service_call_ask_step(struct service_call *service_call, const struct
     uint32_t work = step_write(&step, bytes) ? work_try(call, WORK_QUERY, buffer_count(bytes)) : WORK_NONE;
     if (work == WORK_NONE) return LOCKSTEP_EFULL;
 
-    /* A new request needs a linearizable read (SV3). A later step of a stream only must not see older state than the
-     * previous step, which min_index ensures without a round trip to the leader (SV8). No cluster id is passed,
+    /* A new request needs a linearizable read. A later step of a stream only must not see older state than the
+     * previous step, which min_index ensures without a round trip to the leader (H14). No cluster id is passed,
      * because the runner checks the id as part of `origin`. */
     enum node_consistency consistency = message != NULL ? NODE_FOLLOWER : NODE_BOUNDED_STALE;
     if (service_call->kind == LOCKSTEP_METHOD_NODE_QUERY || service_call->rest_bytes > 0) consistency = NODE_LOCAL;
@@ -559,7 +557,7 @@ static void service_call_applied(struct call *call, const struct reply *outcome)
 /* Collect a chunk of a step's output, and decode the chunk into *ret. Failures are recorded in chunk_error.
  *
  * Nothing is sent before the last chunk. The state machine process may restart in the middle of a step, and bytes
- * that the client has already received could not be taken back (SV9). */
+ * that the client has already received could not be taken back (H15). */
 static void service_call_take_chunk(struct service_call *service_call, const struct reply *answer,
                                     struct step_chunk *ret)
 {
@@ -606,13 +604,13 @@ static bool service_call_await_step(struct service_call *service_call, const str
     service_call->is_step_due = last->next == STEP_NEXT_AT_ONCE;
     if (last->next != STEP_NEXT_AFTER_EVENT) return true;
 
-    /* Watch from the position after the step, so that no wake-up is lost (SV7). */
+    /* Watch from the position after the step, so that no wake-up is lost. */
     const struct history_cursor events = {.prefix = {last->text.at, last->text.count}, .position = last->position + 1};
     const struct lockstep_bytes filter = {filter_copy, last->filter.count};
     return watcher_sleep(service_call->call, events, filter, 0, service_call_wake);
 }
 
-/* Handle a non-final part of a response (SV22). gRPC sends each part immediately, but JSON needs the whole message. */
+/* Handle a non-final part of a response. gRPC sends each part immediately, but JSON needs the whole message. */
 static void service_call_pass_part(struct service_call *service_call)
 {
     struct call *call = service_call->call;
@@ -636,7 +634,7 @@ static void service_call_stepped(struct call *call, const struct reply *answer)
 
     service_call_take_chunk(service_call, answer, &last);
 
-    /* A large step has finished, so postponed steps may now run (SV21). */
+    /* A large step has finished, so postponed steps may now run. */
     if (last.total_bytes > STEP_LARGE_BYTES) calls_retry(call_api(call));
 
     if (service_call->chunk_error == LOCKSTEP_ENOMEM) {

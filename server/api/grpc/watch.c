@@ -3,11 +3,11 @@
  *
  * A watcher is a cursor into the node's history of events, subscribed to a topic, which is a name or a name prefix.
  * Events are not queued per watcher. If a client stops reading, only the cursor stays behind, so a slow client
- * delays nobody else (W5 in server/watch/README.md).
+ * delays nobody else.
  *
  * Serving a watcher once is called a visit, and sends at most one response. A watcher is visited when the topic has
  * new events. A quiet watcher gets periodic timed visits, which send a bookmark: the position from which the client
- * can resume on any member (W6). The work per loop iteration is limited by a budget, counted in bytes.
+ * can resume on any member. The work per loop iteration is limited by a budget, counted in bytes.
  *
  * A sleeping call uses a watcher that sends nothing, and only wakes the call at the first matching event. */
 #include <inttypes.h>
@@ -183,7 +183,7 @@ static int watcher_visit(struct api *api, struct watcher *watcher, const struct 
     if (watcher->blocked) return 0;
 
     /* A lagging node still serves a cursor up to its last position. Beyond that, it sends no bookmarks, and cannot
-     * tell where "now" is (W6). If the lag persists, end the watch so that the client tries another node. */
+     * tell where "now" is. If the lag persists, end the watch so that the client tries another node. */
     if (!view->is_current && (cursor->position == 0 || cursor->position > view->last)) {
         if (cursor->position != 0) topics_wait(view->topics, subscriber, view->last);
 
@@ -262,7 +262,7 @@ static bool watcher_should_wake(struct watcher *watcher, const struct node_watch
     }
 }
 
-/* Wake a sleeping call on an event, a gap in the history, or shutdown (SV7). A timed visit wakes the call after the
+/* Wake a sleeping call on an event, a gap in the history, or shutdown. A timed visit wakes the call after the
  * requested pause, or if the node may have missed events. */
 static void watcher_visit_sleeper(struct api *api, struct watcher *watcher, const struct node_watch_view *view,
                                   bool is_timed, int64_t *budget)

@@ -7,7 +7,7 @@
 #include "server/api/http/json_thread.h"
 
 /* routes.c */
-/* Prevent other web sites from loading a response (O5). */
+/* Prevent other web sites from loading a response (F17). */
 #define HTTP_PRIVATE_HEADERS                                                                                           \
     "Cross-Origin-Resource-Policy: same-origin\r\nX-Content-Type-Options: nosniff\r\nCache-Control: no-store\r\n"
 #define HTTP_REBOUND_TEXT                                                                                              \
@@ -15,7 +15,7 @@
     "Host: localhost)"
 
 /* Detect DNS rebinding: a web site points its own name at 127.0.0.1, and the browser then lets that site read our
- * responses (O5). With TLS, the browser would reject our certificate. */
+ * responses (F17). With TLS, the browser would reject our certificate. */
 bool http_is_rebound(const struct connection *connection, const struct http1_request *request);
 
 /* Continue the current HTTP call, or parse more of the next request. A complete request is answered or becomes a

@@ -8,7 +8,6 @@
  *   - Responses are transcoded only when the earlier output is written, and a stream gets a step only when no response
  *     waits. So a client that does not read holds the responses of a single step, and a single job's output.
  *   - A response may have over 100 MiB, and consensus shares the thread. So the loop copies a response only in slices.
- * Rules in ../README.md: SV13 json; SV20 served-or-refused.
  *
  * A struct http_call lives longer than the struct call inside: when the handler ends the call, responses may still
  * be waiting to be transcoded and written. The outcome is stored until then, and http_call_advance() does the
@@ -531,7 +530,7 @@ static void http_call_begin(struct http_call *http_call, const struct http1_requ
     const enum service_verb verb =
         service_rule_verb(method, (struct lockstep_bytes){request->path, request->path_bytes});
 
-    /* Commands never accept GET, which any web page can trigger without an Origin header (O5). */
+    /* Commands never accept GET, which any web page can trigger without an Origin header (F17). */
     const bool takes_get =
         method != NULL && method->kind != LOCKSTEP_METHOD_COMMAND && (verb == VERB_ANY || verb == VERB_GET);
     const bool takes[] = {[HTTP1_GET] = takes_get,
@@ -549,7 +548,7 @@ static void http_call_begin(struct http_call *http_call, const struct http1_requ
     } else if (is_rebound) {
         http_call_fail(http_call, GRPC_PERMISSION_DENIED, HTTP_REBOUND_TEXT, true);
     } else if (target->kind == HTTP_CALL_TOO_EARLY) {
-        /* Parse the request anyway, because a resumed stream must get this error as an event (HE3). */
+        /* Parse the request anyway, because a resumed stream must get this error as an event. */
         if (http_call->is_for_entities) (void)entity_call_read(http_call, request, (char[WHY_BYTES]){0});
         http_call_fail(http_call, GRPC_UNAVAILABLE,
                        "this node's state machine is not ready, so its paths are not known yet; try again", true);
@@ -591,8 +590,8 @@ struct http_call_target http_call_target_of(const struct api *api, const struct 
     if (method != NULL) return (struct http_call_target){HTTP_CALL_METHOD, method};
     if (entity_call_is_served(api, request)) return (struct http_call_target){HTTP_CALL_ENTITIES, NULL};
 
-    /* A lagging node may still run an older version that lacks the path, so a POST waits instead of getting 404
-     * (SV5). A GET waits only while no state machine has started, so that a mistyped URL still gets the list of
+    /* A lagging node may still run an older version that lacks the path, so a POST waits instead of getting 404.
+     * A GET waits only while no state machine has started, so that a mistyped URL still gets the list of
      * valid paths. */
     bool is_early = request->method == HTTP1_POST ? service_call_find(api, path, &method)
                                                   : node_machine_kind_of(api->node) == NODE_MACHINE_NOT_STARTED;

@@ -3,7 +3,7 @@
  * translates the messages. Thread: loop. Owns: http_call.entities.
  *
  * These become the same calls as over gRPC, so permissions, quotas, idempotency keys, deferred replies and shards
- * need no code here. Rules in ../README.md: HE2 outcome-is-told; HE3 resumed-stream-stays. */
+ * need no code here. Rule in ../README.md: SV28 outcome-is-told. */
 #include <stdio.h>
 
 #include "base/json.h"
@@ -112,7 +112,7 @@ void entity_call_write_responses(struct http_call *http_call)
 }
 
 /* Give a resumed stream status 200 even on a transient error, which then follows as an event. After any other
- * status, an EventSource would stop reconnecting and lose its bookmark (HE3). */
+ * status, an EventSource would stop reconnecting and lose its bookmark. */
 void entity_call_advance(struct http_call *http_call)
 {
     bool is_transient = http_call->http_status == 503 || http_call->http_status == 429;
@@ -131,7 +131,7 @@ static bool entity_call_is_uncertain(const struct http_call *http_call)
 }
 
 /* Choose the HTTP status for an error. A command that may have been applied gets 504 and never 503, because a client
- * takes 503 to mean that a retry is safe (HE2). */
+ * takes 503 to mean that a retry is safe (SV28). */
 void entity_call_finish(struct http_call *http_call)
 {
     if (http_call->status == GRPC_OK) return;

@@ -154,7 +154,7 @@ struct resource_path {
     char first[LOCKSTEP_WORD_BYTES], middle[LOCKSTEP_KEY_BYTES_MAX + 1], last[LOCKSTEP_WORD_BYTES];
 };
 
-/* Split the path before decoding, so that %2F stays inside a key (HE1). `noun` names the first segment in errors. */
+/* Split the path before decoding, so that %2F stays inside a key (F16). `noun` names the first segment in errors. */
 static int resource_split_path(struct slice path, const char *noun, struct resource_path *ret, char *why)
 {
     *ret = (struct resource_path){.count = 1};

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* resource.h - translates HTTP requests for entities and jobs into protobuf requests, and the responses into JSON
- * (HE1).
+ * (F16).
  * No knowledge of record layouts is needed, so upgrades have no effect here. Both requests and responses are
  * untrusted input. Pure functions; any thread. */
 #ifndef LOCKSTEP_SERVER_API_HTTP_RESOURCE_H

@@ -16,7 +16,7 @@ enum { HTTP_WRITE_BYTES_MAX = 16384, HTTP_SHORT_BODY_BYTES = 16384, HTTP_MACHINE
 #define HTTP_TEXT "text/plain; charset=utf-8"
 
 /* The dashboard may run only its own script, cannot turn text into markup, and may connect only to this node. No
- * other site may frame a response (O5). */
+ * other site may frame a response (F17). */
 static const char http_headers[] =
     "Content-Security-Policy: default-src 'none'; connect-src 'self'; img-src data:; "
     "style-src " PAGE_STYLE_HASH "; script-src " PAGE_SCRIPT_HASH "; require-trusted-types-for 'script'; "

@@ -3,7 +3,7 @@
  *   ""                      this process serves
  *   "lockstep.v1.Lockstep"  this node can serve commands and queries: a leader is known, and the node has applied up
  *                           to a recent commit. While the whole cluster rejects commands, queries suffice
- *   "bank.v1.Bank"          the same, for each service of the state machine's active version (SV12)
+ *   "bank.v1.Bank"          the same, for each service of the state machine's active version
  *   "lockstep.leader"       this node leads: a load balancer that watches this service finds the leader
  *   HealthCheckRequest {string service = 1}, HealthCheckResponse {ServingStatus status = 1}. */
 

@@ -318,7 +318,7 @@ static void shard_metrics(const struct overview_application *application, struct
                    application->outbox.age_ms * API_MS);
 }
 
-/* The metrics of the entity and managed runtimes (O8). Only entities use the prefix app_ here. Entities never call
+/* The metrics of the entity and managed runtimes. Only entities use the prefix app_ here. Entities never call
  * host->metric, so names cannot collide. */
 static void application_metrics(const struct overview_application *application, struct buffer *to)
 {

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* other_shards.c - GET /shards.json: the cached overview of each shard, so that the dashboard can show the whole
- * application (O4). Thread: loop. Owns: the cache. */
+ * application. Thread: loop. Owns: the cache. */
 #include <stdlib.h>
 
 #include "base/json.h"

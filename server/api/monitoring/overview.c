@@ -264,7 +264,7 @@ static void view_figures(const struct view *view, const struct overview_figures 
     to->flush_p99_us = from->flush_p99_us;
 }
 
-/* The URL of a node's dashboard. Prefer the monitor port (O6), unless that port is on another host's loopback. */
+/* The URL of a node's dashboard. Prefer the monitor port, unless that port is on another host's loopback. */
 static char *view_page(const struct view *view, const struct overview_node *node, char url[VIEW_URL_BYTES])
 {
     const struct tls_policy *tls = view->api->options.tls;

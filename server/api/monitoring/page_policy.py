@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""page_policy.py PAGE: print a C header with the hashes by which a browser accepts the page's script and style (O5)."""
+"""page_policy.py PAGE: print a C header with the hashes by which browsers accept the page's script and style (F17)."""
 
 import base64
 import hashlib

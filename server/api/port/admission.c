@@ -52,7 +52,7 @@ bool admission_welcome(struct connection *connection)
     admission_set_kind(connection, CONNECTION_SNIFFING);
     connection->api->counters.handshakes++;
 
-    /* Ask the client to reconnect before the certificate expires (F6). Halving the remaining time avoids a reconnect
+    /* Ask the client to reconnect before the certificate expires. Halving the remaining time avoids a reconnect
      * loop if the client returns with the same certificate. */
     connection->pass.renew_s = expires_s - MIN(ADMISSION_RENEW_S, (expires_s - time(NULL)) / 2);
 
@@ -104,7 +104,7 @@ void admission_refuse(struct connection *connection, const char *why)
     api->counters.handshakes_failed++;
     audit_refusal(connection, "handshake", GRPC_UNAUTHENTICATED, why);
 
-    /* Anyone can cause failed handshakes, so rate-limit them in the server log (F8). */
+    /* Anyone can cause failed handshakes, so rate-limit them in the server log. */
     if (api_now_ns(api) < api->admission.quiet_until_ns) return;
     api->admission.quiet_until_ns = api_now_ns(api) + (uint64_t)ADMISSION_QUIET_MS * API_MS;
     snprintf(text, sizeof text, "no TLS handshake with the client at %s: %s", connection->address, why);
@@ -162,7 +162,7 @@ unsigned admission_unlimited_permissions(const struct connection *connection)
 {
     const struct api_options *options = &connection->api->options;
 
-    /* The monitor port is unauthenticated and read-only (O6). The Unix socket accepts only the node's own user and
+    /* The monitor port is unauthenticated and read-only. The Unix socket accepts only the node's own user and
      * root, which control the node anyway (U8). */
     if (connection->port == PORT_MONITOR) return PERMISSION_MONITOR;
     if (connection->port == PORT_OWN) return PERMISSIONS_ALL;
@@ -256,7 +256,7 @@ static bool admission_certificate_review(struct connection *connection)
 
     if (connection->grpc != NULL && pass->renew_s != INT64_MAX && (!is_valid || now_s >= pass->renew_s)) {
         pass->renew_s = INT64_MAX;
-        grpc_conn_announce_end(connection->grpc); /* calls already in flight are still served (F6) */
+        grpc_conn_announce_end(connection->grpc); /* calls already in flight are still served */
         connection_touch(connection);
     }
 

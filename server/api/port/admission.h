@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* admission.h - admission control on the client port: TLS handshakes, and what a connection may do, for how long.
- * Thread: loop. connection.c does the reading and writing. The rules F1 to F12 are stated in ../README.md. */
+ * Thread: loop. connection.c does the reading and writing. The F rules are stated in ../README.md. */
 #ifndef LOCKSTEP_SERVER_API_PORT_ADMISSION_H
 #define LOCKSTEP_SERVER_API_PORT_ADMISSION_H
 

@@ -282,7 +282,7 @@ int audit_operation(const struct connection *connection, const char *path, const
 
 /* --- refusals --- */
 
-/* Apply the rate limit for denials (F8). Returns false, and counts the omission, if no line may be written. */
+/* Apply the rate limit for denials. Returns false, and counts the omission, if no line may be written. */
 static bool audit_refusal_admit(struct api *api)
 {
     struct audit *audit = &api->audit;

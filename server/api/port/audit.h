@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* audit.h - JSON lines for operator calls (F7) and denials (F8). docs/security.md has the format.
+/* audit.h - JSON lines for operator calls (F7) and denials. docs/security.md has the format.
  * Thread: loop. Nothing is recorded without api_options.audit_folder. */
 #ifndef LOCKSTEP_SERVER_API_PORT_AUDIT_H
 #define LOCKSTEP_SERVER_API_PORT_AUDIT_H

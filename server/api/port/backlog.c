@@ -8,7 +8,7 @@
  *
  * A connection makes progress when another BACKLOG_STEP_BYTES have reached their receiver. Progress moves the
  * connection to the tail of the queue of backlogs, so the head has been stalled longest. Memory is "short" above
- * three quarters of the limit, and "exhausted" above the limit (Z8 in server/api/README.md). */
+ * three quarters of the limit, and "exhausted" above the limit. */
 #include "server/api/port/backlog.h"
 
 #include <linux/sockios.h>

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backlog.h - reclaims memory from stalled clients (Z8). Thread: loop.
+/* backlog.h - reclaims memory from stalled clients. Thread: loop.
  *
  * A connection has a backlog while holding memory that only the client can free: unread replies, or an incomplete
  * request. Kernel socket buffers count too, because they are charged to the cgroup. Connections with a backlog are
@@ -38,7 +38,7 @@ void backlogs_open(struct api *api);
 /* Close stalled connections while memory is short. Call once per iteration, outside of the codecs' callbacks. */
 void backlogs_shed(struct api *api);
 
-/* Close the longest stalled client connection to admit another (Z3). Returns false if there is none. */
+/* Close the longest stalled client connection to admit another. Returns false if there is none. */
 bool backlogs_evict_stalled(struct api *api, const struct connection *newcomer);
 
 /* Call this after serving a connection. Makes a system call at most once in 16 KiB of traffic. */

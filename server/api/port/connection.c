@@ -6,7 +6,7 @@
  *                              (admission.h) +-> REFUSED
  *
  * A connection is unidentified until connection_admit() assigns it to a client (F11). Monitor connections start as
- * HTTP1, and so never reach the TLS or gRPC code (O6).
+ * HTTP1, and so never reach the TLS or gRPC code.
  *
  * Input goes straight to the codec, and the codec's callbacks copy commands into the node's open log entry. All output
  * is written by api_flush(), once per iteration. An HTTP/1.1 request is handled only after the previous response is
@@ -84,7 +84,7 @@ bool connection_has_memory(const struct connection *connection, size_t bytes)
 
 void connection_answered(struct connection *connection)
 {
-    /* Pending requests point to the connection, and count against the quota until the node answers them (Z1). */
+    /* Pending requests point to the connection, and count against the quota until the node answers them. */
     if (connection->closed && connection->asked + connection->asked_queries == 0 && connection->http_call == NULL)
         api_connection_free(connection);
 }
@@ -375,7 +375,7 @@ static bool first_record_is_complete(struct connection *connection, int fd, cons
     return is_complete;
 }
 
-/* Distinguish TLS from plaintext (F1). The bytes stay in the socket, so a waiting connection needs no buffer. */
+/* Distinguish TLS from plaintext. The bytes stay in the socket, so a waiting connection needs no buffer. */
 static void first_bytes_peek(struct connection *connection)
 {
     uv_os_fd_t fd;
@@ -604,8 +604,7 @@ static bool connection_flush(struct connection *connection)
     backlog_update(connection);
     if (connection->writing || n > 0) return true;
 
-    /* Keep the socket open until the client has received the last reply, so that its buffer stays accounted for
-     * (Z8). */
+    /* Keep the socket open until the client has received the last reply, so that its buffer stays accounted for. */
     if (connection_is_over(connection)) backlog_refresh(connection);
     if (connection->backlog.send_bytes > 0 && connection_is_over(connection)) {
         connection_linger(connection);
@@ -688,7 +687,7 @@ bool connection_admit(struct connection *connection, const char *name)
     if (!is_over_quota && api->connection_count <= api->options.connections_max) return true;
 
     /* A client over its quota may replace only its own connections. At the node's limit, any idle or stalled
-     * connection can go (Z3). */
+     * connection can go. */
     struct connection *idle = is_over_quota ? TAILQ_FIRST(&connection->quota->idle) : TAILQ_FIRST(&api->quotas.idle);
     if (idle == NULL && !is_over_quota && backlogs_evict_stalled(api, connection)) return true;
     if (idle != NULL)

@@ -60,7 +60,7 @@ static bool connection_accept_client(struct connection *connection, uv_stream_t 
 
 /* Accept a connection on the monitor port. If the port is full, close the oldest connection, busy or not, so that
  * nobody can block probes by holding connections open. A host or IPv6 /64 with more than a quarter of the
- * connections loses one of its own instead, so that a flood does not interrupt other hosts' scrapes (O6). */
+ * connections loses one of its own instead, so that a flood does not interrupt other hosts' scrapes. */
 static bool connection_accept_monitor(struct connection *connection, uv_stream_t *listener)
 {
     struct api *api = connection->api;
@@ -159,7 +159,7 @@ bool ports_catch_up(struct api *api)
 }
 
 /* Accept connections only once their first bytes have arrived, so that a probe is not evicted before sending the
- * request (O6). */
+ * request. */
 static void listener_await_requests(uv_tcp_t *listener)
 {
     uv_os_fd_t fd;

@@ -8,7 +8,7 @@
  * Time is shared by deficit round robin. A connection with input or output to process is dirty, and a client with a
  * dirty connection is due. The first due client is served, and charged for the time, until the client's credit runs
  * out. The client then gets one more quantum of credit, and moves to the back. Opening more connections therefore
- * gains no time (Z2 in server/api/README.md). */
+ * gains no time. */
 #include "server/api/port/quotas.h"
 
 #include <inttypes.h>
@@ -22,7 +22,7 @@
 
 enum {
     QUOTA_QUANTUM_NS = 250000,       /* the credit that a client receives in each round */
-    QUOTA_ASKING_NS = 1000 * API_MS, /* how long streams yield after a unary request (Z6) */
+    QUOTA_ASKING_NS = 1000 * API_MS, /* how long streams yield after a unary request */
     /* Debt beyond this is forgiven. Serving one connection takes that long only if the thread was descheduled, which
      * is not the client's fault. */
     QUOTA_DEBT_NS_MAX = 10 * API_MS,
@@ -316,7 +316,7 @@ void quota_enqueue(struct connection *connection, enum connection_queue queue)
 struct connection *quotas_next(struct quotas *quotas)
 {
     /* While clients are waiting, all unidentified connections together get half of the time, regardless of how many
-     * addresses they use (Z2). */
+     * addresses they use. */
     bool serves_unidentified =
         TAILQ_EMPTY(&quotas->due[false]) || (!TAILQ_EMPTY(&quotas->due[true]) && quotas->unidentified_lead_ns < 0);
     struct quota_list *due = &quotas->due[serves_unidentified];

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* quotas.h - client quotas: tracks each client's resource usage, and schedules clients fairly. Thread: loop.
  * A client is identified by the name in its certificate, or else by its IP address. A struct quota exists while the
- * client has connections, or requests in the node. Rules Z1 to Z8 are in ../README.md. */
+ * client has connections, or requests in the node. ../README.md describes the policy. */
 #ifndef LOCKSTEP_SERVER_API_PORT_QUOTAS_H
 #define LOCKSTEP_SERVER_API_PORT_QUOTAS_H
 
@@ -56,14 +56,14 @@ struct quota {
 
 struct quotas {
     void *tree;           /* of tsearch() */
-    struct quota monitor; /* shared by all monitor connections (O6); not in the tree */
+    struct quota monitor; /* shared by all monitor connections; not in the tree */
     uint64_t limits[QUOTA_SESSIONS], wholes[QUOTA_SESSIONS]; /* for one client, and for all together */
     TAILQ_HEAD(quota_list, quota) due[2];                    /* by is_unidentified */
     int64_t unidentified_lead_ns;  /* how much more time the unidentified connections have had than the clients */
     TAILQ_HEAD(, connection) idle; /* of all clients, the oldest first */
     uint64_t quiet_until_ns;       /* rate limit for logging rejected connections */
 
-    /* Enough to tell in O(1) whether any other client has recently made a unary request (Z6). */
+    /* Enough to tell in O(1) whether any other client has recently made a unary request. */
     const struct quota *asker; /* the client of the latest unary request */
     uint64_t asker_until_ns;   /* until when that client counts as active */
     uint64_t others_until_ns;  /* the same for the latest request of any other client */
@@ -101,10 +101,10 @@ uint64_t quota_limit(const struct api *api, enum quota_kind kind);
 enum quota_kind quota_reached(const struct connection *connection, bool is_query, size_t request_bytes);
 
 /* Whether the client's streams must wait. They leave an eighth of the quota to unary calls, which cannot wait.
- * While other clients make unary requests, streams get only a quarter of the command quota (Z6). */
+ * While other clients make unary requests, streams get only a quarter of the command quota. */
 bool quota_holds_streams(const struct connection *connection);
 
-/* Record a unary command or query, so that other clients' streams yield (Z6). */
+/* Record a unary command or query, so that other clients' streams yield. */
 void quota_note_request(const struct connection *connection);
 
 /* Count a rejection, and return a message that names the client and the limit. */

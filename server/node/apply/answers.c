@@ -2,7 +2,7 @@
 /* answers.c - queries on their way to the machine, and the machine's answers on their way back.
  * Owns: the open queries, in the node's own memory. The machine's process gets copies and answers them in order. So no
  * tag passes through memory that the machine can overwrite, and a new process can be asked again.
- * A "deferred" query leaves that order, because its response is large (SV21) or it runs in a reader (H9). Only then
+ * A "deferred" query leaves that order, because its response is large or it runs in a reader (H9). Only then
  * does the process name a tag, which must be that of the oldest open query or of a deferred one. The query's bytes are
  * released, so it fails if the process exits. */
 #include <string.h>
@@ -88,7 +88,7 @@ bool node_command_is_quarantined(const struct apply *apply, const struct node_co
 
 /* --- queries ---------------------------------------------------------------------------------------------------- */
 
-/* Identifies a query for the quarantine (X8). A stream's age and the node's status differ in each repetition of a
+/* Identifies a query for the quarantine. A stream's age and the node's status differ in each repetition of a
  * step, so they are not hashed. */
 static struct command_mark query_mark(const struct query_record *record, const uint8_t *bytes, size_t count)
 {

@@ -22,31 +22,31 @@ struct skip_promise {
     struct log_point at; /* index 0 = nothing is promised */
 };
 
-/* What the node has given to its state machine in place of commands (O7). */
+/* What the node has given to its state machine in place of commands. */
 enum machine_pause {
     PAUSE_NONE,
-    PAUSE_SNAPSHOT,    /* a snapshot that commands wait for, also that of a dry run (N5, N6) */
-    PAUSE_SUCCESSOR,   /* a new process restores the state, and migrates it after an upgrade (U3, X14) */
-    PAUSE_WRITE_STALL, /* DK9 */
+    PAUSE_SNAPSHOT,    /* a snapshot that commands wait for, also that of a dry run (N5) */
+    PAUSE_SUCCESSOR,   /* a new process restores the state, and migrates it after an upgrade */
+    PAUSE_WRITE_STALL, /* the memtable is at its limit until a flush ends */
     PAUSE_QUERIES,
 };
 
 struct apply {
     NODE_LAYER_BELOW(replication);
-    uint64_t lag_ns;          /* lag.c: the apply lag as of the last iteration (O7) */
+    uint64_t lag_ns;          /* lag.c: the apply lag as of the last iteration */
     enum machine_pause pause; /* lag.c: the pause that explains most of that lag */
     raft_index diverged_at;   /* divergence.c: the entry at which this replica has diverged; 0 = none */
     uint64_t disputed_ns;     /* reports.c, D7: since when states differ without a majority; 0 = they do not */
     bool has_member_news;     /* a report or a configuration has come since handover.c last compared the members */
     bool holds_commands;      /* handover.c: this leader takes no commands, because it is about to hand over */
-    bool delays_flushes;      /* flushes.c: no snapshot may begin until compaction has caught up (DK9) */
+    bool delays_flushes;      /* flushes.c: no snapshot may begin until compaction has caught up */
     bool awaits_tables;       /* flushes.c: an SSTable is corrupt, and a member can replace the state (DK30) */
 
     uint64_t stall_remembered_until_ns; /* flushes.c: until then, the reports tell of a write stall */
 
     /* The layers above set these fields. */
     struct skip_promise skip_promise; /* skip_promises.c: this node's own promise */
-    bool was_watched;                 /* events.c, reports.c: some member has had a watcher (W10) */
+    bool was_watched;                 /* events.c, reports.c: some member has had a watcher */
 
     /* Events for the layers above. node.c sets these functions. */
     void (*on_command_applied)(void *listener, log_position position, const struct reply *reply);
@@ -107,7 +107,7 @@ static inline bool node_machine_is_late(const struct apply *apply)
 }
 
 /* The size at which a memtable is flushed; 0 = never. Commands wait at MEMTABLES_PER_STALL times that size, or sooner
- * while compaction has a backlog (DK9). */
+ * while compaction has a backlog. */
 enum { MEMTABLES_PER_STALL = 2 };
 static inline uint64_t node_memtable_bytes(const struct apply *apply)
 {
@@ -129,13 +129,13 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
 
 /* Pass the added queries to the state machine, with a single wake-up. node_answers_step() does that too. */
 void node_queries_give(struct apply *apply);
-/* Abandon an open query whose client has left (H8). If the query has not begun, or is deferred to a reader, its
+/* Abandon an open query whose client has left. If the query has not begun, or is deferred to a reader, its
  * answer is EUNAVAILABLE. */
 void node_queries_abandon(struct apply *apply, uint32_t tag);
 /* The state machine's process was closed: give the open queries to the next process. A deferred query fails
- * instead (SV21, H9). */
+ * instead (H9). */
 void node_queries_rewind(struct apply *apply);
-/* The state machine failed in query(), so the oldest open query fails (X8). false = the state machine had no query. */
+/* The state machine failed in query(), so the oldest open query fails. false = the state machine had no query. */
 bool node_queries_fail_oldest(struct apply *apply, struct machine_fault fault);
 
 /* Whether the state machine has published answers that the next iteration will hand out. */
@@ -154,17 +154,17 @@ bool node_command_is_quarantined(const struct apply *apply, const struct node_co
 const struct call_profile *node_profile_collect(struct apply *apply);
 /* Call this before the child that answers clients is closed. is_blamed: as child_is_blamed(). */
 void node_profile_end_child(struct apply *apply, bool is_blamed);
-/* Whether faults of commands and timers are a problem of the cluster (O14). If so, *ret has the fact. */
+/* Whether faults of commands and timers are a problem of the cluster. If so, *ret has the fact. */
 bool node_commands_keep_faulting(const struct apply *apply, struct problem_text *ret);
 
 /* --- children.c: the node's child processes, each with one machine in it (X1). A child starts from a snapshot and then
- * gets the committed entries (X2). The module that opened a child reads the child's answers, and closes the child.
+ * gets the committed entries. The module that opened a child reads the child's answers, and closes the child.
  * Thread: loop, except node_children_work(). */
 enum child_source {
     CHILD_FROM_NEWEST,   /* the newest snapshot on the disk, or an empty state if there is none */
     CHILD_FROM_INCOMING, /* the snapshot that another member has sent */
     CHILD_FROM_WRITTEN,  /* this node's snapshot that is not in force yet, with the version that wrote it (N5) */
-    CHILD_FROM_PARENT,   /* a snapshot that another child takes now, and that never reaches the disk (U3) */
+    CHILD_FROM_PARENT,   /* a snapshot that another child takes now, and that never reaches the disk */
 };
 
 struct child_plan {
@@ -175,17 +175,17 @@ struct child_plan {
 
     bool runs_candidate; /* in a dry run: run this file in place of the version that the log names */
     struct version_id candidate;
-    bool checks_work;         /* the candidate checks pending work (MS15) and all rows (DK17) */
-    bool is_examined;         /* the child may warn the operator, and count its rows (U16) */
-    bool is_rollback;         /* the candidate is the active version, which tries the way back (U16) */
+    bool checks_work;         /* the candidate checks pending work and all rows (BG5) */
+    bool is_examined;         /* the child may warn the operator, and count its rows */
+    bool is_rollback;         /* the candidate is the active version, which tries the way back */
     struct log_point end;     /* in a dry run: stop here; index 0 = nowhere */
     log_position answer_from; /* earlier commands get no answer; UINT64_MAX = all */
 
     log_position suspects_first, suspects_last; /* the commands among which the previous process failed */
-    raft_index suspect_index; /* a snapshot before this entry spares the next start a replay (N1); 0 = none */
-    bool lacked_memory;       /* take that snapshot even if the replay is short (X3) */
-    raft_index leaky_index; /* the child may end within this entry, and hand its state to a successor (X14); 0 = none */
-    /* The child gets 25 % more memory (X3). A replay repeats a leak, so without that reserve the state machine could
+    raft_index suspect_index; /* a snapshot before this entry spares the next start a replay; 0 = none */
+    bool lacked_memory;       /* take that snapshot even if the replay is short */
+    raft_index leaky_index; /* the child may end within this entry, and hand its state to a successor; 0 = none */
+    /* The child gets 25 % more memory. A replay repeats a leak, so without that reserve the state machine could
      * never reach the snapshot that leaves the leak behind. */
     bool follows_fault;
 };
@@ -206,7 +206,7 @@ struct child_tables {
     uint64_t flush_generation;          /* of the flush whose result the runner awaits; 0 = none */
     uint64_t dropped_ns;                /* when the last flush was dropped; 0 = it came into force */
     bool is_superseded;                 /* the manifest in force holds other pairs */
-    bool has_spilled;                   /* a spill has begun, whatever its result (DK32) */
+    bool has_spilled;                   /* a spill has begun, whatever its result */
 };
 
 /* The owner may read these fields, and change plan.applies, marked_ns and writes_history. */
@@ -216,7 +216,7 @@ struct child {
     struct entry_base base;                    /* the last whole entry of the snapshot */
     struct runner_configuration configuration; /* of a snapshot from the disk */
     uint64_t state_bytes;                      /* the size of a parent's snapshot */
-    uint64_t spool_ns;                         /* how long the parent paused to take that snapshot (N6) */
+    uint64_t spool_ns;                         /* how long the parent paused to take that snapshot */
     struct log_point start, end;               /* the part of the log that this child applies; end.index 0 = open */
 
     raft_index granted;           /* the child has received no later entry */
@@ -225,14 +225,14 @@ struct child {
     struct runner_status status;  /* as of this iteration */
     struct child_tables tables;
 
-    uint64_t stuck_ns;            /* for how long the runner has had work and made no progress (X9) */
-    bool outlasts_timeout;        /* the call has run for runner.call_timeout, but has reported progress (X9) */
+    uint64_t stuck_ns;            /* for how long the runner has had work and made no progress */
+    bool outlasts_timeout;        /* the call has run for runner.call_timeout, but has reported progress */
     uint64_t start_ns;            /* how long the child needed to start */
-    uint64_t saved_ns, marked_ns; /* status.apply_ns at the last snapshot for the disk, and at the last marker (N1) */
+    uint64_t saved_ns, marked_ns; /* status.apply_ns at the last snapshot for the disk, and at the last marker */
     uint64_t writer_stuck_ns;     /* for how long snapshot_write() has written nothing */
     uint64_t paused_ns;           /* for how long the runner has been paused for a snapshot, and has written nothing */
-    bool has_shown_service;       /* machine.c has read this machine's table (SV1) */
-    bool writes_history;          /* events.c has begun to take this machine's records (W4) */
+    bool has_shown_service;       /* machine.c has read this machine's table */
+    bool writes_history;          /* events.c has begun to take this machine's records */
 
     /* The child has ended if fault.cause is not 0. Answers that the runner has published can still be read. */
     struct machine_fault fault;
@@ -259,7 +259,7 @@ static inline bool child_has_broken_channel(const struct child *child)
     return child->fault.cause == CAUSE_GARBAGE && child->fault.call != CALL_SNAPSHOT;
 }
 
-/* Whether the child's commands wait for a flush (DK9). */
+/* Whether the child's commands wait for a flush. */
 static inline bool child_is_stalled(const struct child *child)
 {
     return child_runs(child) && child->tables.stall_bytes != 0 && child->channel.board->stalled;
@@ -303,11 +303,11 @@ void child_want_state(struct child *child, enum state_purpose purpose);
 void child_stall_at(struct child *child, uint64_t bytes);
 /* End the child because one of its SSTables cannot be read. */
 void node_child_lose_tables(struct apply *apply, struct child *child);
-/* Whether snapshot_write() has written nothing for runner.call_timeout (X9). */
+/* Whether snapshot_write() has written nothing for runner.call_timeout. */
 bool node_child_writes_slowly(const struct apply *apply, const struct child *child);
-/* Whether this child's version has failed twice in snapshot calls (X8). */
+/* Whether this child's version has failed twice in snapshot calls. */
 bool node_child_fails_snapshots(const struct apply *apply, const struct child *child);
-/* Whether a snapshot call has lacked memory, and no snapshot was written since (X3). */
+/* Whether a snapshot call has lacked memory, and no snapshot was written since. */
 bool node_snapshot_lacked_memory(const struct apply *apply);
 
 /* Read snapshots and old entries from the disk into the children's inboxes. Thread: NODE_MACHINE. */
@@ -323,7 +323,7 @@ enum flush_result child_tables_step(struct apply *apply, struct child *child, bo
                                     const struct manifest *spilled);
 void child_tables_release(struct apply *apply, struct child *child);
 
-/* --- divergence.c: stops a replica whose hashes differ from those of a majority, and keeps the evidence (D2, D4).
+/* --- divergence.c: stops a replica whose hashes differ from those of a majority, and keeps the evidence (D2).
  * Thread: loop, except the functions for the evidence. */
 /* Compare the members' hashes, and stop this replica if it is in the minority. */
 void node_divergence_check(struct apply *apply);
@@ -368,20 +368,20 @@ struct dry_run_report {
 
 /* What the leader's dry run does beyond that of the other members, which have the same state. */
 struct dry_run_scope {
-    bool checks_work; /* check pending work (MS15) and all rows (DK17) */
-    bool examines;    /* compare the row counts, and try the way back (U16) */
+    bool checks_work; /* check pending work and all rows (BG5) */
+    bool examines;    /* compare the row counts, and try the way back */
 };
 
 /* The findings that the leader does not report to the other members. */
 struct dry_run_details {
     uint64_t pause_ns;    /* how long commands would wait for the state to be converted; 0 until that is known */
-    uint64_t checking_ns; /* for how long the rows have been checked; 0 before and after the check (DK17) */
+    uint64_t checking_ns; /* for how long the rows have been checked; 0 before and after the check (BG5) */
     uint64_t checked_rows, check_total;
     char warning[384];                  /* from that check */
-    bool misses_recent_work;            /* the replica fails, and only its newest snapshot could be checked (MS15) */
+    bool misses_recent_work;            /* the replica fails, and only its newest snapshot could be checked */
     char why[NODE_WHY_BYTES_MAX + 128]; /* the reason of a failure, which a report may truncate */
 
-    /* U16. Each text has any number of lines, and each line begins with a line break. */
+    /* For the operator. Each text has any number of lines, and each line begins with a line break. */
     bool is_counting, is_going_back;
     bool is_examined;     /* the texts are complete, and pause_ns is known */
     char risks[1536];     /* how the upgrade endangers data */
@@ -425,7 +425,7 @@ bool node_delay_step(struct apply *apply);
 void node_delay_end_window(struct apply *apply, const struct member_progress *own);
 
 #define DELAY_CANNOT_SERVE UINT64_MAX
-/* About how long a command would take if this node led (X10). That is the recent average of the longest wait for any
+/* About how long a command would take if this node led. That is the recent average of the longest wait for any
  * worker, plus the round trip to a majority. */
 uint64_t node_delay_ns(const struct apply *apply);
 /* The largest part of that delay, as a constant text for people, such as "disk reads". */
@@ -434,11 +434,11 @@ const char *node_delay_cause(const struct apply *apply);
 enum node_worker node_slowest_worker(const struct apply *apply);
 /* How long due work has waited for this worker, on average over two seconds. A wait that harms nobody counts as 0. */
 uint64_t node_worker_wait_ns(const struct apply *apply, enum node_worker worker);
-/* For this long, this node reports at least its present delay (X15). node_delay_remembered_ns() is 0 afterwards. */
+/* For this long, this node reports at least its present delay. node_delay_remembered_ns() is 0 afterwards. */
 void node_delay_remember(struct apply *apply, uint64_t for_ns);
 uint64_t node_delay_remembered_ns(const struct apply *apply);
 
-/* --- progress.c: the one measure of how far a member is (O12). */
+/* --- progress.c: the one measure of how far a member is. */
 struct member_progress {
     /* For how long the oldest entry that the member has not stored, or has not applied, has been committed. */
     uint64_t log_lag_ns, apply_lag_ns;
@@ -450,7 +450,7 @@ struct member_progress {
 /* What a member's report says about its progress. */
 struct progress_report {
     raft_index commit, durable, applied;
-    uint64_t waited_ns; /* the apply lag by the member's own clock (O7) */
+    uint64_t waited_ns; /* the apply lag by the member's own clock */
     bool is_starting;   /* the member has not caught up since its start, so that clock has missed most of the wait */
 };
 
@@ -462,12 +462,12 @@ void node_progress_take(struct apply *apply, unsigned peer, struct progress_repo
 /* From this lag on, a member is behind. */
 uint64_t node_behind_ns(const struct apply *apply);
 
-/* --- watchdog.c: whether apply() has not returned for seconds (X9). */
+/* --- watchdog.c: whether apply() has not returned for seconds. */
 bool node_machine_hangs_in_apply(const struct apply *apply);
 
 /* --- replica.c: queries about the condition of this node's replica. They are separate from machine.c, which changes
  * the condition, to avoid cycles between modules. */
-/* The advice when the active version cannot hand its state over (U7). The argument is the version_hex(). */
+/* The advice when the active version cannot hand its state over. The argument is the version_hex(). */
 #define NODE_SUBSTITUTE_ADVICE "start the nodes with a fixed build and --substitute-for %.12s"
 
 /* The place that the state machine could not pass twice (X4). */
@@ -495,7 +495,7 @@ struct node_machine {
     raft_index replay_index;        /* the commit index at the node's start */
     raft_index change_index;        /* the newest machine change that this module has seen */
     bool snapshot_owed;             /* a snapshot would spare the next start a fault or an old version */
-    raft_index leaky_index;         /* the last entry in which memory has run out; outlasts the faults below (X14) */
+    raft_index leaky_index;         /* the last entry in which memory has run out; outlasts the faults below */
 
     /* The faults since the state machine last made progress. */
     unsigned faults;
@@ -664,9 +664,9 @@ enum report_flag {
     REPORT_ABSTAINS = 16,      /* the hashes count for no majority (D5) */
     REPORT_LACKS_MEMORY = 32,  /* node_machine_lacks_memory() (X11) */
     REPORT_ALLOWS_SHARDS = 64,
-    REPORT_WAS_WATCHED = 128,  /* some member has had a watcher (W10) */
+    REPORT_WAS_WATCHED = 128,  /* some member has had a watcher */
     REPORT_NEW_BUILD = 256,    /* node_build_is_new() (U14) */
-    REPORT_LED_SLOWLY = 512,   /* the member has recently handed leadership to a faster voter (X15) */
+    REPORT_LED_SLOWLY = 512,   /* the member has recently handed leadership to a faster voter */
     REPORT_HAS_STALLED = 1024, /* commands have waited in a write stall within the last minutes */
 
     REPORT_DIVERGED = 1 << 19,          /* node_state_differs() (D8) */
@@ -690,7 +690,7 @@ struct report {
     uint32_t flags;                             /* enum report_flag */
     uint64_t boot, number;                      /* the member's process, and the count of its reports */
     raft_index applied_index, change_index;
-    uint64_t delay_ns; /* node_delay_ns(), or the remembered delay (X10) */
+    uint64_t delay_ns; /* node_delay_ns(), or the remembered delay */
     struct clock_report clock;
     struct log_point reached, halted_at;
     struct skip_promise skip_promise;
@@ -720,7 +720,7 @@ bool node_report_make(struct apply *apply, const struct snapshot_report *snapsho
 /* Compare the members' hashes with those of this node's newest report. Returns true, and fills *ret, if this has
  * shown that the node is in the minority. */
 bool node_reports_judge(struct apply *apply, struct difference *ret);
-/* Whether this node leads and should append an ENTRY_REPLY_RESET (D6). Returns true only once for each such entry. */
+/* Whether this node leads and should append an ENTRY_REPLY_RESET. Returns true only once for each such entry. */
 bool node_reports_plan_reply_reset(struct apply *apply);
 /* Whether another member's replica contradicts a majority (D2). That member may not know it yet. */
 bool node_member_is_outvoted(const struct apply *apply, raft_member id);
@@ -770,8 +770,8 @@ bool node_machine_may_snapshot(const struct apply *apply);
 bool node_snapshot_want(struct apply *apply);
 /* The same without any condition, except that the state machine runs. */
 void node_snapshot_request(struct apply *apply);
-/* Tell the machine whether it may take a snapshot. Returns true if this leader should append a marker (N1).
- * kept_bytes  BK6: backups need this many more bytes of the log */
+/* Tell the machine whether it may take a snapshot. Returns true if this leader should append a marker.
+ * kept_bytes  backups need this many more bytes of the log */
 bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes);
 /* Whether a snapshot is being written, or is not in force yet. */
 bool node_snapshots_busy(const struct apply *apply);
@@ -796,7 +796,7 @@ void node_snapshot_conclude(struct apply *apply, bool keep);
 
 /* About how long it takes to write and verify a snapshot. */
 uint64_t node_snapshot_cost_ns(const struct apply *apply);
-/* The apply time above which a snapshot is cheaper than a replay (N1); UINT64_MAX = never. */
+/* The apply time above which a snapshot is cheaper than a replay; UINT64_MAX = never. */
 uint64_t node_snapshot_worth_ns(const struct apply *apply);
 
 /* Convert the configuration that runner_snapshot_peek() has checked; index 0 gives that of the bootstrap record. */
@@ -812,11 +812,11 @@ int node_versions_start(struct apply *apply, char *why, size_t why_capacity);
 const struct version_list *node_versions_stored(const struct apply *apply);
 bool node_version_is_stored(const struct apply *apply, const struct version_id *id);
 
-/* The file that runs for this version. U7: the configured file substitutes for the version that the operator has named,
+/* The file that runs for this version. The configured file substitutes for the version that the operator has named,
  * if both have the same text. restore() learns the format of a snapshot from that text. */
 const struct version_id *node_version_file(const struct apply *apply, const struct machine_version *version);
 
-/* Get a file from the other members (U5). Call this in every iteration from since_ns on, while the result is
+/* Get a file from the other members. Call this in every iteration from since_ns on, while the result is
  * EUNAVAILABLE.
  * Returns 0: the file is stored; or an error, with the next step in `why`. */
 int node_version_want(struct apply *apply, const struct version_id *id, uint64_t since_ns,

@@ -7,7 +7,7 @@
  *
  * Time is divided into short windows, and each window keeps the longest wait of any worker. The "delay" is the average
  * of the recent windows, plus the round trip to a majority. It estimates how long a command would take if this node
- * led, and handover.c compares it between members (X10).
+ * led, and handover.c compares it between members.
  *
  * To be comparable between a leader and its followers, a wait begins when the worker could have begun. So the delay
  * leaves out the wait for the commit. */

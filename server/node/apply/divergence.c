@@ -9,14 +9,14 @@
 
 #include "server/node/apply/apply.h"
 
-#define DIVERGENCE_AGAIN_NS (3600 * 1000 * NODE_MS) /* a second divergence within this time is not repaired (D4) */
+#define DIVERGENCE_AGAIN_NS (3600 * 1000 * NODE_MS) /* a second divergence within this time is not repaired */
 #define DIVERGENCE_DONOR_NS (5000 * NODE_MS)        /* how long to wait for a member with the original state (D5) */
 
 struct node_divergence {
     uint64_t repaired_ns; /* when the last divergence ended; 0 = there was none */
     uint64_t donor_ns;    /* when a member may last have had the state that this replica needs */
     raft_index version;   /* the machine-change entry of the version that has diverged last */
-    bool stays;           /* the replica has diverged twice, and stays stopped (D4) */
+    bool stays;           /* the replica has diverged twice, and stays stopped */
     bool is_inherited;    /* D8: an earlier process has found the present divergence */
     _Atomic bool kept;    /* the thread "snapshots" has finished with the evidence */
     /* For the thread "snapshots". These two change only when a repair begins. */
@@ -57,7 +57,7 @@ static bool divergence_is_everywhere(const struct apply *apply)
     return true;
 }
 
-/* Forgets earlier divergences when the version has changed, because the upgrade may have fixed their cause (D4). */
+/* Forgets earlier divergences when the version has changed, because the upgrade may have fixed their cause. */
 static void divergence_follow_upgrade(struct apply *apply)
 {
     struct node_divergence *d = apply->divergence;
@@ -84,7 +84,7 @@ void node_divergence_check(struct apply *apply)
     node_build_compared(apply, false);
     d->donor_ns = apply->now_ns;
 
-    /* A second divergence so soon means nondeterminism, which another state transfer would not cure (D4). */
+    /* A second divergence so soon means nondeterminism, which another state transfer would not cure. */
     d->stays = d->repaired_ns != 0 && apply->now_ns - d->repaired_ns < DIVERGENCE_AGAIN_NS;
     if (!d->stays) {
         d->kept = false;

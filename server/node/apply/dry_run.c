@@ -7,7 +7,7 @@
  * from a snapshot of the running machine, as it will at the upgrade. It cannot compare the hash of that snapshot, so
  * the active version restores such a snapshot first (N5).
  *
- * The leader also examines what the upgrade would do (U16). Each arrow is a snapshot, and the children in brackets run
+ * The leader also examines what the upgrade would do. Each arrow is a snapshot, and the children in brackets run
  * the active version on the leader only. At most two of these children exist at a time.
  *
  *   running machine ─> [original] ─> candidate ─> reader
@@ -112,7 +112,7 @@ static bool dry_run_has_work_to_check(const struct apply *apply)
 }
 
 /* A replica that fails at a command offers no state, and its newest snapshot lacks the recent timers, jobs and rows
- * that the candidate has to check (MS15). So a child replays the log up to that command's entry. Returns false while
+ * that the candidate has to check. So a child replays the log up to that command's entry. Returns false while
  * that goes on. If the replay fails, t->replay is NULL and the snapshot must do, because the upgrade may be the fix. */
 static bool dry_run_replay_is_over(struct apply *apply)
 {
@@ -320,7 +320,7 @@ static bool dry_run_reads_own_snapshot(struct apply *apply)
     return false;
 }
 
-/* Whether the child is still checking its rows (DK17). */
+/* Whether the child is still checking its rows (BG5). */
 static bool dry_run_checks_rows(const struct child *child)
 {
     return child_runs(child) && child->plan.checks_work && (child->channel.board->flags & RUNNER_CHECKED) == 0;
@@ -367,7 +367,7 @@ static bool dry_run_has_tried_way_back(struct apply *apply)
     return true;
 }
 
-/* Notes the started candidate's progress, and returns whether it has no rows left to check (DK17). */
+/* Notes the started candidate's progress, and returns whether it has no rows left to check (BG5). */
 static bool dry_run_has_checked_rows(struct apply *apply)
 {
     const struct child *candidate = apply->dry_run->candidate;
@@ -446,7 +446,7 @@ static void dry_run_child_ended(struct apply *apply, const struct child *child)
     struct node_dry_run *t = apply->dry_run;
 
     /* If the plugin has turned out to be corrupt, it is no longer listed as stored. Start over, which fetches it
-     * again (U5). */
+     * again. */
     const bool was_corrupt = child->process != NULL && !node_version_is_stored(apply, &t->report.id);
     if ((was_corrupt && t->starts < DRY_RUN_STARTS_MAX) || child->fault.cause == CAUSE_OUTDATED) {
         dry_run_close_children(apply);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* flushes.c - decides when the replica flushes its memtable (DK3) and when its commands wait for that (DK9), and
+/* flushes.c - decides when the replica flushes its memtable and when its commands wait for that, and
  * reacts to corrupt SSTables.
  * Thread: loop.
  *
@@ -65,7 +65,7 @@ static bool flush_frees_most_data(const struct apply *apply, const struct child 
 }
 
 /* The size of the memtable at which commands wait. While compaction works off the backlog of a flush, this limit rises
- * in step, so commands slow down evenly instead of all waiting for its end (DK9). */
+ * in step, so commands slow down evenly instead of all waiting for its end. */
 static uint64_t flush_stall_bytes(const struct storage_tables_status *tables, uint64_t full_bytes)
 {
     /* A backlog is known only after its flush, when the memtable would already have grown to the maximum. */
@@ -89,7 +89,7 @@ static void flushes_control(struct apply *apply, struct child *child, const stru
     const bool is_possible = is_due && flush_is_possible(apply, child, status->snapshot);
     if (is_possible && !flush_must_wait(apply, child)) node_snapshot_request(apply);
 
-    /* Commands wait for the disk, but not for a state machine whose snapshots are broken (X8). */
+    /* Commands wait for the disk, but not for a state machine whose snapshots are broken. */
     const bool is_broken = node_verification_has_failed(apply) || node_child_writes_slowly(apply, child);
     const bool must_grow = is_full && (!is_possible || is_broken);
     child_stall_at(child, must_grow ? 0 : flush_stall_bytes(&status->tables, full_bytes));
@@ -180,7 +180,7 @@ static bool corruption_has_donor(const struct apply *apply, raft_index snapshot)
     return false;
 }
 
-/* Halt the replica, so that it gets a state transfer (D3). Without a donor that would gain nothing, so the replica then
+/* Halt the replica, so that it gets a state transfer. Without a donor that would gain nothing, so the replica then
  * serves what it can still read (DK30). */
 static void corruption_step(struct apply *apply, const struct storage_status *status)
 {

@@ -4,9 +4,9 @@
  *
  * Raft replaces a leader only when its heartbeats stop. A leader with a slow disk or a crashed state machine keeps
  * sending heartbeats, and holds up the whole cluster. The Raft core cannot see the state machine, so this layer decides
- * when to transfer leadership. Labels such as X10 refer to the rules in server/node/apply/README.md.
+ * when to transfer leadership. Labels such as X4 refer to the rules in server/node/apply/README.md.
  *
- * A slow leader (X10). Each member continuously estimates its own "delay", the time that a command would take if the
+ * A slow leader. Each member continuously estimates its own "delay", the time that a command would take if the
  * member led (delay.c), and reports it to the others. The leader collects "evidence" for each voter: the weighted time
  * for which that voter has been much faster. With enough evidence, the leader stops accepting commands, waits until the
  * voter has the whole log, and starts a transfer. Delays are only compared with each other, so nothing happens if all
@@ -14,7 +14,7 @@
  *
  * A leader may also be slow merely because it carries the clients' load. Every follower then looks faster, and
  * leadership would circle forever. So a former leader keeps reporting the delay that it had as the leader. It does not
- * get leadership back, and a successor that is just as slow stays (X15).
+ * get leadership back, and a successor that is just as slow stays.
  *
  * A leader that cannot serve needs no evidence. Either its disk is full or stalled, or its replica is "blocked":
  *   halted    the state machine has failed twice at the same place
@@ -31,7 +31,7 @@
 #define HANDOVER_CHECK_NS    (50 * NODE_MS)     /* between two comparisons, unless a report arrives */
 #define HANDOVER_RETRY_NS    (1000 * NODE_MS)   /* between two transfers */
 #define HANDOVER_EVIDENCE_NS (15000 * NODE_MS)  /* a leader must be slower for this long */
-#define HANDOVER_MEMORY_NS   (300000 * NODE_MS) /* how long a former leader keeps reporting its delay (X15) */
+#define HANDOVER_MEMORY_NS   (300000 * NODE_MS) /* how long a former leader keeps reporting its delay */
 
 enum {
     /* A gain of less than an election timeout divided by this number is not worth a handover. */
@@ -149,7 +149,7 @@ static uint64_t handover_weight(const struct apply *apply, const struct configur
 }
 
 /* Estimates the delay that any leader would have under the present load, from the delays of recent leaders that
- * handed over for being slow. Returns 0 if there is no reason to blame the load (X15). */
+ * handed over for being slow. Returns 0 if there is no reason to blame the load. */
 static uint64_t handover_load_delay_ns(const struct apply *apply)
 {
     const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
@@ -263,7 +263,7 @@ static void handover_begin(struct apply *apply, raft_member target)
     const uint64_t delay_ns = node_delay_ns(apply);
     leading->hold_until_ns += MIN(2 * delay_ns, HANDOVER_EVIDENCE_NS);
 
-    /* Keep reporting this delay, or this node would look fast as a follower and get leadership back (X15). The delay
+    /* Keep reporting this delay, or this node would look fast as a follower and get leadership back. The delay
      * of a replay is not kept: it is temporary, and says nothing about this node's speed. */
     if (!node_machine_is_starting(apply)) node_delay_remember(apply, HANDOVER_MEMORY_NS);
     node_reports_soon(apply);

@@ -8,10 +8,10 @@
  * - A follower that lags behind the leader's log fetches from the leader, and keeps that donor after a change of
  *   leader (DK10). If the core agrees, one transaction replaces the log, and ring, core and machine continue after
  *   the snapshot. This case has priority.
- * - D3: a replica that is halted or differs fetches from a healthy member. Its log stays.
+ * - State transfer: a replica that is halted or differs fetches from a healthy member. Its log stays.
  * - Until PLACE the node works as if no snapshot had come. A snapshot is placed only after its donor has confirmed the
  *   stored checksum, and a machine has read it completely with the right hash.
- * - The node keeps asking during RESTORE, so that the donor keeps the log after the snapshot (J10). */
+ * - The node keeps asking during RESTORE, so that the donor keeps the log after the snapshot. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -20,9 +20,9 @@
 #include "base/text.h"
 #include "server/node/apply/apply.h"
 
-#define INSTALL_PAUSE_NS     (500 * NODE_MS) /* after a failure; for D3 the pause doubles */
+#define INSTALL_PAUSE_NS     (500 * NODE_MS) /* after a failure; doubles in a state transfer */
 #define INSTALL_PAUSE_NS_MAX (60000 * NODE_MS)
-#define INSTALL_SILENCE_NS   (5000 * NODE_MS) /* D3: without a chunk, before the next member is asked */
+#define INSTALL_SILENCE_NS   (5000 * NODE_MS) /* without a chunk, a state transfer asks the next member */
 
 enum install_step { INSTALL_IDLE, INSTALL_FETCH, INSTALL_PAIRS, INSTALL_RESTORE, INSTALL_PLACE };
 
@@ -34,7 +34,7 @@ struct node_install {
     bool is_disputed;                    /* D7: by the donor's last report */
     raft_index needed;                   /* the snapshot must contain this entry */
     struct storage_snapshot snapshot;    /* that the newest chunk belongs to */
-    uint64_t chunk_ns;                   /* when that chunk came; for D3 also when FETCH began */
+    uint64_t chunk_ns;                   /* when that chunk came; in a state transfer also when FETCH began */
     uint64_t busy_ns;                    /* when our own storage last kept us from taking a chunk */
     struct storage_incoming_pairs pairs; /* of that snapshot, for the status */
     const char *setback;                 /* why the pairs are being fetched again; NULL = this is the first attempt */
@@ -56,7 +56,7 @@ static bool install_log_lags(const struct apply *apply)
 }
 
 /* Returns the entry that another member's snapshot must contain in order to repair this halted or diverged replica.
- * Returns 0 if the replica needs no state transfer, or must not have one now (D3). */
+ * Returns 0 if the replica needs no state transfer, or must not have one now. */
 static raft_index install_state_needed(const struct apply *apply)
 {
     raft_index needed = node_state_differs(apply) ? apply->diverged_at : apply->machine->halt.at.index;

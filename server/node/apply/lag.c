@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* lag.c - measures how long entries wait at this node, and whether a pause explains that. Thread: loop.
  *
- * The "apply lag" is the age of the oldest entry that the state machine has not applied yet (O7).
+ * The "apply lag" is the age of the oldest entry that the state machine has not applied yet.
  *
  * A "pause" is work that the node has given to its state machine in place of commands, such as a snapshot. It is no
  * fault of the node, and usually hits all members together. */
@@ -14,7 +14,7 @@
 enum { LAG_MARKS = 1024 };
 
 struct node_lag {
-    /* O7. A mark says that the entries up to `index` were waiting at `ns`, by a clock that stops with the host. */
+    /* A mark says that the entries up to `index` were waiting at `ns`, by a clock that stops with the host. */
     struct lag_mark {
         raft_index index;
         uint64_t ns;
@@ -25,7 +25,7 @@ struct node_lag {
     uint64_t pause_ns; /* by how much apply->pause has outlasted everything else during the lag */
 };
 
-/* O7: the last entry that waits for this node's state machine. A leader's clients also wait for the entries that are
+/* The last entry that waits for this node's state machine. A leader's clients also wait for the entries that are
  * not committed, and for the next entry while an upgrade holds commands back. */
 static raft_index lag_last_waiting(const struct apply *apply)
 {

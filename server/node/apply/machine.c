@@ -7,10 +7,10 @@
  * commands that were running at the fault are the "suspects". A second fault at the same place "halts" the replica:
  * the node rejects commands and queries, but still replicates and votes, and retries with growing pauses.
  *
- *   a fault ──> start again ──> the same fault at the same place ──> halted (X3, X4)
+ *   a fault ──> start again ──> the same fault at the same place ──> halted (X4)
  *   halted  ──> a machine change, a state transfer, or a later try that passes the place ──> runs
- *   the child reaches the end of its version ──> a successor starts from its snapshot ──> replaces the child (U3)
- *   the child has leaked too much within one entry ──> the same, with the same version (X14)
+ *   the child reaches the end of its version ──> a successor starts from its snapshot ──> replaces the child
+ *   the child has leaked too much within one entry ──> the same, with the same version
  *
  * Nothing here is stored. After a restart the node meets the same faults again. */
 #include <inttypes.h>
@@ -172,13 +172,13 @@ static void machine_halt_at(struct apply *apply, const struct child *child, stru
     node_reports_soon(apply);
 }
 
-/* Counts a child's fault. A second fault at the same place halts the replica (X3). */
+/* Counts a child's fault. A second fault at the same place halts the replica. */
 static void machine_count_fault(struct apply *apply, const struct child *child)
 {
     struct node_machine *m = apply->machine;
     struct log_point at = machine_fault_point(child);
 
-    /* The next start can do without hashes, figures or snapshots, unless a successor needs the snapshot (X8). */
+    /* The next start can do without hashes, figures or snapshots, unless a successor needs the snapshot. */
     bool is_optional = child->fault.call == CALL_HASH || child->fault.call == CALL_REPORT ||
                        (child->fault.call == CALL_SNAPSHOT && !child->status.at_end);
 
@@ -235,7 +235,7 @@ static void machine_child_ended(struct apply *apply, const struct child *child)
     if (child->fault.call == CALL_APPLY && child->memory_fault != MEMORY_FAULT_NONE)
         apply->machine->leaky_index = child->status.call.at.index;
 
-    /* A query that crashes the state machine fails on its own, and does not count towards a halt (X8). */
+    /* A query that crashes the state machine fails on its own, and does not count towards a halt. */
     bool is_query_fault = child->fault.call == CALL_QUERY && node_queries_fail_oldest(apply, child->fault);
     if (!is_query_fault) machine_count_fault(apply, child);
 }
@@ -268,10 +268,10 @@ static struct child *machine_open_child(struct apply *apply, struct child *paren
 
     const raft_index leaky_index = m->leaky_index > node_snapshot_index(apply) ? m->leaky_index : 0;
     /* After a leak, wait for a snapshot that is being written, however slow. A replay from the previous snapshot
-     * could repeat an earlier leak (X14). */
+     * could repeat an earlier leak. */
     if (parent == NULL && leaky_index != 0 && node_snapshots_busy(apply)) return NULL;
 
-    /* The next entry may leak, too. So have the successor take a snapshot before that entry begins (X14). */
+    /* The next entry may leak, too. So have the successor take a snapshot before that entry begins. */
     const bool is_in_leak = parent != NULL && parent->end.index == leaky_index;
 
     return node_child_open(apply, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
@@ -292,7 +292,7 @@ static bool machine_has_events(struct apply *apply)
     return child_runs(child) && mailbox_peek(&child->channel.events, &record);
 }
 
-/* Has a child that has stopped within an entry spill its memtable, if that is large (DK32). Returns whether its
+/* Has a child that has stopped within an entry spill its memtable, if that is large. Returns whether its
  * successor must still wait for that. */
 static bool machine_spill_if_due(struct apply *apply, struct child *child)
 {
@@ -311,7 +311,7 @@ static bool machine_spill_if_due(struct apply *apply, struct child *child)
 
 /* Advances the switch to a successor, after the child has reached the end of its part of the log. The old child
  * stays until the successor has restored its state. It never continues past its end, even if the successor fails:
- * other members may have switched, and the replicas would diverge (U3, U4). */
+ * other members may have switched, and the replicas would diverge (U4). */
 static void machine_switch_to_successor(struct apply *apply)
 {
     struct node_machine *m = apply->machine;
@@ -349,7 +349,7 @@ static void machine_follow_child(struct apply *apply)
     if (status->at_end) machine_switch_to_successor(apply);
 }
 
-/* Reads the method table of a child that has started (SV1). The previous table stays until then, so that calls wait
+/* Reads the method table of a child that has started. The previous table stays until then, so that calls wait
  * during a restart instead of failing. */
 static void machine_learn_service(struct apply *apply)
 {

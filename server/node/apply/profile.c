@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* profile.c - adds up the calls of the state machine's successive processes, and lists faults and slow calls (O13).
+/* profile.c - adds up the calls of the state machine's successive processes, and lists faults and slow calls.
  * Thread: loop. Owns: the struct call_profile.
  *
  * Only the child that answers clients is counted. Its table and records are read a few times per second, and once
@@ -13,7 +13,7 @@
 #include "base/text.h"
 #include "server/node/apply/apply.h"
 
-/* So many faults are a problem, until there is a pause of this length (O14). */
+/* So many faults are a problem, until there is a pause of this length. */
 enum { STREAK_FAULTS_MIN = 5 };
 #define STREAK_PAUSE_NS (60000 * NODE_MS)
 
@@ -246,7 +246,7 @@ static void profile_count_crash(struct apply *apply, const struct child *child)
     const bool is_query = child->fault.call == CALL_QUERY;
     const log_position position = is_query ? status->applied_position : status->call.at.position;
 
-    /* A command is tried again before it is skipped (X3). */
+    /* A command is tried again before it is skipped. */
     if (!is_query && position == profile->crashed_position) return;
     if (!is_query) profile->crashed_position = position;
 
@@ -294,7 +294,7 @@ bool node_commands_keep_faulting(const struct apply *apply, struct problem_text 
     return streak_describe(apply, &apply->profile->command_streak, "The state machine", "calls", ret);
 }
 
-/* Only this node knows its queries, so their faults travel in its report (O14). */
+/* Only this node knows its queries, so their faults travel in its report. */
 static void profile_status(const struct apply *apply, struct node_status *ret)
 {
     struct problem_text text;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* profile.h - the calls that this node's state machine has run since the node started (O13). Thread: loop. */
+/* profile.h - the calls that this node's state machine has run since the node started. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_APPLY_PROFILE_H
 #define LOCKSTEP_SERVER_NODE_APPLY_PROFILE_H
 

@@ -3,7 +3,7 @@
  * Thread: loop. Owns: the history of the commit index, and each member's lags as of its newest report.
  *
  * Lag is measured in time, because a thousand entries may stand for a millisecond or for an hour. Handovers, membership
- * changes and the cluster's health all use this one measure (O12).
+ * changes and the cluster's health all use this one measure.
  *   - The history turns an index into a time: how long ago the entry after it was committed. The observer does this,
  *     not the member, because a member on a slow link does not know what it lacks.
  *   - A report is measured when it arrives, so the time between two reports does not count as lag. The leader also has

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* replays.c - compares a replay of the log with this node's hashes from the first run (D5). The reply hash is a
- * chain (M6), so the newest hashes cover all answers since the last reset (D6).
+ * chain (H11), so the newest hashes cover all answers since the last reset.
  *
  * Comparing members with each other is not enough. If a state machine depends on the date, for example, two members
  * that restart can agree on a new result, and outvote the member that still has the result that clients were given.

@@ -12,12 +12,12 @@
  * example because it was copied from a party to the dispute.
  *
  *   - Hashes can be compared only at the same index. Replicas at rest have the same newest index. Busy replicas share
- *     their checkpoints (H3), so a report also carries the last few of those.
+ *     their checkpoints, so a report also carries the last few of those.
  *   - Every member judges for itself. That needs no leader, and the leader may be the replica that differs.
  *   - A report says which of its hashes a majority shares. So a replica learns from any one member that it is outvoted.
- *   - All reply hashes of a report are of one chain (D6), so an agreement also covers the report's older hashes.
+ *   - All reply hashes of a report are of one chain, so an agreement also covers the report's older hashes.
  *   - A replica reports no hash from before the newest machine change that it knows. So equal indexes mean equal
- *     versions and equal skipped commands (U3, X6).
+ *     versions and equal skipped commands (X6).
  *   - A replay reports no hash until it has been compared with the first run (D5).
  *   - A report carries state rather than changes, so losing one only causes a delay. */
 #include <inttypes.h>
@@ -31,10 +31,10 @@
 #define REPORT_NS        (1000 * NODE_MS)
 #define REPORT_URGENT_NS (100 * NODE_MS) /* while a machine is halted, or hashes differ */
 #define REPORT_VALID_NS  (3000 * NODE_MS)
-#define REPLY_RESET_NS   (10000 * NODE_MS) /* D6: time for a majority to form, and for the alert to be seen */
+#define REPLY_RESET_NS   (10000 * NODE_MS) /* time for a majority to form, and for the alert to be seen */
 
 /* Which hashes a comparison covers. The state has a scope of its own, so that a majority can still outvote a wrong
- * state when a nondeterministic reply has made all reply hashes differ (D6). */
+ * state when a nondeterministic reply has made all reply hashes differ. */
 enum scope { SCOPE_STATE, SCOPE_STATE_AND_REPLIES, SCOPES };
 
 /* On which side of a difference a majority of the voters is. With several differences, the highest value counts
@@ -73,14 +73,14 @@ struct node_reports {
     enum majority majority;
     struct problem_text why;
 
-    /* D6: the peers that differ only in their replies, with no majority on either side. They are not in `differing`. */
+    /* The peers that differ only in their replies, with no majority on either side. They are not in `differing`. */
     uint32_t replies_differing;
     bool has_copied_replies; /* since node_reports_forget(), until all members agree or the hash is reset */
     uint64_t reply_reset_ns; /* when the leader resets the reply hash */
     struct problem_text replies_why;
 };
 
-/* A hash of zero is missing (X8, D6). It contradicts nothing. */
+/* A hash of zero is missing. It contradicts nothing. */
 static bool report_hash_is_known(struct lockstep_hash hash)
 {
     return (hash.low | hash.high) != 0;
@@ -444,7 +444,7 @@ static void report_review(const struct apply *apply, struct report_peer *peer)
     if (peer->majority != MAJORITY_NOWHERE) return;
 
     /* The reply hash has been reset since that comparison, so no future report can decide about those replies.
-     * Forget them, or the alert would never end (D6). */
+     * Forget them, or the alert would never end. */
     if (peer->ours.index < node_machine_status(apply)->reply_reset_index)
         peer->ours.replies = peer->theirs.replies = (struct lockstep_hash){0, 0};
 
@@ -515,7 +515,7 @@ static void reports_alarm(struct apply *apply, struct difference *ret)
         ret->index = peer->ours.index;
 
         /* Make node_member_past() begin with a member of the majority, by naming the peer number before it. A member
-         * without a state hash looks healthy, but may have the same wrong state as this node (D3). */
+         * without a state hash looks healthy, but may have the same wrong state as this node. */
         if (peer->majority == MAJORITY_ELSEWHERE) r->named = number + RAFT_MEMBERS_MAX - 1;
         text_append(ret->names, sizeof ret->names, "%s%s", ret->names[0] != 0 ? ", " : "", name);
     }
@@ -538,7 +538,7 @@ static bool reports_have_alarm(const struct node_reports *r)
 }
 
 /* Records the set of peers that differ from this node only in their replies. When the first one appears, logs the
- * range of commands in which the difference began, and schedules a reset of the reply hash (D6). */
+ * range of commands in which the difference began, and schedules a reset of the reply hash. */
 static void reports_set_replies_differing(struct apply *apply, uint32_t peers)
 {
     struct node_reports *r = apply->reports;
@@ -714,8 +714,8 @@ static void report_fill(struct apply *apply, struct report *own)
     if (runner->started && !node_state_differs(apply))
         own->hashes[0] = (struct runner_hashes){runner->hash_index, runner->state_hash, runner->reply_hash};
 
-    /* Withhold hashes that are not comparable: those from before the newest state machine change (U3, X6), those of
-     * an unchecked replay (D5), and reply hashes from before a reset (D6). */
+    /* Withhold hashes that are not comparable: those from before the newest state machine change (X6), those of
+     * an unchecked replay (D5), and reply hashes from before a reset. */
     own->change_index = node_machine_change_index(apply);
     for (unsigned i = 0; i < REPORT_HASHES; i++)
         if (own->hashes[i].index < own->change_index || node_replay_goal(apply) != 0)
@@ -738,7 +738,7 @@ static void report_fill(struct apply *apply, struct report *own)
     own->configured = apply->options.plugin->file.id;
 }
 
-/* O12: whether this node is a learner that has applied the newest configuration since its last report. Its promotion
+/* Whether this node is a learner that has applied the newest configuration since its last report. Its promotion
  * waits for that news. */
 static bool report_allows_promotion(const struct apply *apply)
 {

@@ -12,7 +12,7 @@
  *   take     the machine writes ──> mailbox ──> thread snapshots writes a file ──> verification.c
  *            ──> log thread moves the log's base ──> core gets COMPACTED
  *
- * Readers never postpone a snapshot. They pin the one that they read (J10). */
+ * Readers never postpone a snapshot. They pin the one that they read. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -27,11 +27,11 @@
 #define PACE_STEP_NS        UINT64_C(50000) /* about the time of a wake-up: shorter steps would mostly rest */
 #define PACE_REST_NS_MAX    (100 * NODE_MS) /* for the case that the disk or the host was paused meanwhile */
 
-/* The snapshot schedule (N1). The apply time between two snapshots is at least WORK_PER_COST times a snapshot's
+/* The snapshot schedule. The apply time between two snapshots is at least WORK_PER_COST times a snapshot's
  * cost. A replay of less than 1 / WORK_PER_SHORT_REPLAY of the interval is not worth a snapshot. */
 enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
-enum { TIME_PER_IDLE_WORK = 1000 }; /* N1: an idle machine may still apply a few ticks and KeepAlives */
-enum { TIME_PER_BUSY_WORK = 5 };    /* a state machine is busy if it works for more than 1/5 of the time (N8) */
+enum { TIME_PER_IDLE_WORK = 1000 }; /* an idle machine may still apply a few ticks and KeepAlives */
+enum { TIME_PER_BUSY_WORK = 5 };    /* a state machine is busy if it works for more than 1/5 of the time */
 enum { DISPUTE_INTERVALS_MAX = 4 }; /* a dispute postpones snapshots for at most this many intervals (D7) */
 enum { AGE_STEPS = 24 };            /* an idle log is shortened this many times per storage.snapshot_age */
 enum { SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
@@ -88,8 +88,8 @@ struct node_snapshots {
     struct mailbox_counters counters;
     struct mailbox sink;                  /* the loop's end of taking.records */
     _Atomic int step;                     /* enum taking_step */
-    _Atomic bool hurries;                 /* N8: the thread "snapshots" does not rest */
-    _Atomic uint64_t cache_bytes;         /* how much of the SSTables that thread reads ahead (DK15) */
+    _Atomic bool hurries;                 /* the thread "snapshots" does not rest */
+    _Atomic uint64_t cache_bytes;         /* how much of the SSTables that thread reads ahead */
     _Atomic uint64_t rejected_generation; /* see node_flush_rejected() */
     uint64_t began_ns, cost_ns;           /* when the last snapshot began; the estimated time to write and verify one */
     uint64_t idle_since_ns, idle_apply_ns; /* when the machine has last worked, and its apply_ns then */
@@ -101,7 +101,7 @@ struct node_snapshots {
     uint64_t space_again_ns;  /* a snapshot that failed for lack of space is not tried again before then */
     uint64_t space_snapshots; /* the storage's count when space_step() last requested one */
     uint64_t age_again_ns;    /* when age_step() is due */
-    uint64_t kept_bytes;      /* the extra log that backups need, as told to the storage (BK6) */
+    uint64_t kept_bytes;      /* the extra log that backups need, as told to the storage */
     uint64_t interval_bytes;  /* the log between two snapshots, according to the last child that ran */
     raft_index base_told;     /* the start of the log that the core knows */
     raft_index snapshot_told; /* the newest snapshot that a log line has named */
@@ -139,7 +139,7 @@ bool node_machine_may_snapshot(const struct apply *apply)
 }
 
 /* Whether commands must pause during the next snapshot. One reason is that the last attempt ran out of memory: a
- * snapshot with a pause is allowed to use more (X3). */
+ * snapshot with a pause is allowed to use more. */
 static bool snapshots_need_pause(const struct apply *apply)
 {
     return node_verification_needs_pause(apply) || node_snapshot_lacked_memory(apply);
@@ -322,7 +322,7 @@ static int taking_write_state(struct apply *apply, struct node_taking *t, const 
     return rc;
 }
 
-/* Writes a record in small steps, and sleeps between them (N8). Returns ECLOSED if the process is exiting. */
+/* Writes a record in small steps, and sleeps between them. Returns ECLOSED if the process is exiting. */
 static int taking_write(struct apply *apply, struct node_taking *t, const struct mailbox_record *record)
 {
     for (size_t at = 0, step; at < record->count; at += step) {
@@ -411,7 +411,7 @@ static void taking_end(struct apply *apply, struct node_taking *t, bool is_whole
                  (unsigned long long)t->begin.base.index, lockstep_error_text(rc));
 }
 
-/* Keeps the SSTable of a spill, and drops its snapshot, which contains a part of an entry (DK32). */
+/* Keeps the SSTable of a spill, and drops its snapshot, which contains a part of an entry. */
 static void taking_end_spill(struct apply *apply, struct node_taking *t)
 {
     storage_manifest_replace(apply->storage, &t->spilled, NULL);
@@ -517,7 +517,7 @@ static void heal_step(struct apply *apply, const struct storage_status *status)
     heal->again_ns = apply->now_ns + NODE_HEAL_RETRY_NS;
 
     /* Without snapshots, only a restart can repair an entry. But if the snapshot is corrupt, the running process may
-     * hold the only copy of the state, so the node must not exit (X8). */
+     * hold the only copy of the state, so the node must not exit. */
     if (apply->options.snapshot_after_bytes != 0 &&
         (is_snapshot || !node_child_fails_snapshots(apply, apply->machine->child)))
         (void)node_snapshot_want(apply);
@@ -550,7 +550,7 @@ static void space_step(struct apply *apply, const struct storage_status *status)
     s->space_snapshots = status->snapshots;
 }
 
-/* Enforces storage.snapshot_age while no entries arrive, so that an idle cluster erases deleted data too (N1). The
+/* Enforces storage.snapshot_age while no entries arrive, so that an idle cluster erases deleted data too. The
  * runner and the storage measure age by the newest entry. Here the majority's time takes its place, because a single
  * wrong clock must not discard the log. Nothing is appended, so this ends when the log is empty. */
 static void age_step(struct apply *apply, const struct storage_status *status)
@@ -580,7 +580,7 @@ static void age_step(struct apply *apply, const struct storage_status *status)
 
 /* Returns whether this leader should append a snapshot marker, which makes all replicas take a snapshot at the same
  * entry. The interval is measured in the state machine's working time, because that is what a replay after a restart
- * would cost (N1). */
+ * would cost. */
 static bool snapshots_schedule(struct apply *apply, struct child *child)
 {
     struct node_snapshots *s = apply->snapshots;
@@ -604,7 +604,7 @@ static bool snapshots_schedule(struct apply *apply, struct child *child)
     return is_due;
 }
 
-/* N1: whether the state machine has been idle for an interval, and a restart would spend much of its time on a
+/* Whether the state machine has been idle for an interval, and a restart would spend much of its time on a
  * replay. */
 static bool snapshots_suit_idle_machine(struct apply *apply, const struct child *child)
 {
@@ -620,7 +620,7 @@ static bool snapshots_suit_idle_machine(struct apply *apply, const struct child 
     return is_idle && apply_ns >= child->saved_ns + MAX(work_ns / WORK_PER_SHORT_REPLAY, s->cost_ns / WORK_PER_COST);
 }
 
-/* Whether to write without sleeping (N8): commands are waiting for this snapshot, or a busy state machine is
+/* Whether to write without sleeping: commands are waiting for this snapshot, or a busy state machine is
  * lengthening the next replay. */
 static bool snapshot_must_hurry(const struct apply *apply, const struct child *child)
 {
@@ -715,7 +715,7 @@ static uint64_t snapshots_scrub(struct apply *apply)
     return interval_ns;
 }
 
-/* Work on SSTables rests as a snapshot does (N8). Returns the ns until its next step. */
+/* Work on SSTables rests as a snapshot does. Returns the ns until its next step. */
 static uint64_t snapshots_maintain_tables(struct apply *apply)
 {
     uint64_t began_ns = node_clock_ns(apply);

@@ -10,9 +10,9 @@
  *      └──────> the machine has checked the bytes, or another member has ───> VERIFIED
  *
  * - Members write equal snapshots at the same time. The first member to begin verifies for all of them.
- * - Without hash(), a restore cannot show that the state was frozen. So commands pause during the write (X8).
+ * - Without hash(), a restore cannot show that the state was frozen. So commands pause during the write.
  * - A rejected snapshot is retaken immediately with commands paused, which works even if the state is not frozen.
- * - A spooled snapshot was written between two commands, so it counts as written with a pause (N6). */
+ * - A spooled snapshot was written between two commands, so it counts as written with a pause. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>

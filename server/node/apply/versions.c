@@ -95,7 +95,7 @@ int node_versions_start(struct apply *apply, char *why, size_t why_capacity)
     const struct version_file *configured = &o->plugin->file;
     struct node_versions *v = apply->versions;
 
-    /* A substitute's snapshots and hashes pass for those of the version that it replaces (U7). */
+    /* A substitute's snapshots and hashes pass for those of the version that it replaces. */
     const struct machine_version *active = &node_record(apply)->active;
     const bool is_replaced = !version_same(node_version_file(apply, active), &active->id);
     if (is_replaced && active->runtime.format != 0 && active->runtime.format != o->plugin->runtime.format)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watchdog.c - warns of a call into the state machine that does not return (X9). Thread: loop.
+/* watchdog.c - warns of a call into the state machine that does not return. Thread: loop.
  * This module only reports the stall, so that an operator sees the cause before runner.call_timeout forces a
  * restart. */
 #include <inttypes.h>
@@ -12,7 +12,7 @@
 enum watchdog_state {
     WATCHDOG_QUIET,
     WATCHDOG_SLOW,
-    WATCHDOG_OVERDUE, /* only its progress has kept the call from timing out (DK15, MS11) */
+    WATCHDOG_OVERDUE, /* only its progress has kept the call from timing out */
 };
 
 struct node_watchdog {
@@ -25,7 +25,7 @@ static enum watchdog_state watchdog_state_of(const struct child *child)
     if (child == NULL) return WATCHDOG_QUIET;
     if (child->outlasts_timeout) return WATCHDOG_OVERDUE;
 
-    /* O7: a large snapshot may take long to write its first byte, and does so on all members together. */
+    /* A large snapshot may take long to write its first byte, and does so on all members together. */
     if (child->status.call.kind == CALL_SNAPSHOT) return WATCHDOG_QUIET;
     return child->stuck_ns >= WATCHDOG_SLOW_NS ? WATCHDOG_SLOW : WATCHDOG_QUIET;
 }

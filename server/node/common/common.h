@@ -117,7 +117,7 @@ void *node_reserve(struct common *common, size_t bytes);
  * Returns whether anything was cut. */
 bool node_redact_machine_text(char *text, size_t capacity);
 
-/* Add a problem of the member with this peer number, or NODE_WARNING_OWN, to the status (O3). Problems beyond
+/* Add a problem of the member with this peer number, or NODE_WARNING_OWN, to the status. Problems beyond
  * NODE_WARNINGS_MAX are dropped. */
 void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const struct problem_text *text);
 /* A shorthand for a problem of this node. `format` gives the fact. advice: NULL = use the table of problems. */

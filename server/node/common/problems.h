@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* problems.h - the table of everything that can be wrong with a member (O3). Constant data. Thread: any. */
+/* problems.h - the table of everything that can be wrong with a member. Constant data. Thread: any. */
 #ifndef LOCKSTEP_SERVER_NODE_PROBLEMS_H
 #define LOCKSTEP_SERVER_NODE_PROBLEMS_H
 
@@ -10,7 +10,7 @@ extern const char *const problem_level_names[LEVEL_BAD + 1]; /* "ok", "info", "w
 
 enum { PROBLEM_NAME_BYTES_MAX = 32 }; /* of a code, with the final 0 */
 
-/* An incident that the node has repaired automatically is shown for an hour, so that an operator notices it (O3). */
+/* An incident that the node has repaired automatically is shown for an hour, so that an operator notices it. */
 #define PROBLEM_INCIDENT_NS UINT64_C(3600000000000)
 
 /* One row for each level of a code. These numbers may change: reports carry the code's text and the level. */
@@ -79,7 +79,7 @@ enum problem_code {
 
 /* What a member with a problem cannot do. A member with any of these effects is not ready. */
 enum problem_effect {
-    PROBLEM_STOPS_LOG = 1,     /* store entries and vote: the member is not present (O2) */
+    PROBLEM_STOPS_LOG = 1,     /* store entries and vote: the member is not present */
     PROBLEM_STOPS_MACHINE = 2, /* apply commands: as the leader, the member could answer no client */
 };
 

@@ -131,7 +131,7 @@ void node_stages_advance(struct common *common, struct stage_progress progress)
             stage_pass(common, stage, stage == NODE_STAGE_ANSWERED ? node_clock_ns(common) : common->now_ns);
 }
 
-/* Warns about configuration files and certificates that could not be reloaded (TL4). */
+/* Warns about configuration files and certificates that could not be reloaded. */
 static void telemetry_status(const struct common *common, struct node_status *ret)
 {
     for (unsigned i = 0; i < NODE_RELOADS; i++)

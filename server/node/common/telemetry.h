@@ -30,7 +30,7 @@ uint32_t node_event_log_read(const struct common *common, struct logged_event re
 
 /* --- the host --- */
 
-/* The settings that must be equal on all nodes (O10). Reports carry a digest of each, so a new setting goes to the end.
+/* The settings that must be equal on all nodes. Reports carry a digest of each, so a new setting goes to the end.
  * Not here: the settings that the peer handshake compares (cluster, machine, durability, leases), those that the log
  * decides (sessions, members, the smallest ring), and those that describe a host (paths, memory, disk, timeouts of its
  * state machine). */
@@ -65,7 +65,7 @@ struct setting_digests {
 };
 static_assert(EQUAL_SETTINGS <= 16, "each setting has a digest");
 
-/* How long ago the newest backup began, and the newest one that is continuous (BK5); 0 = none is known. */
+/* How long ago the newest backup began, and the newest one that is continuous; 0 = none is known. */
 struct backup_ages {
     uint64_t newest_ms, continuous_ms;
 };

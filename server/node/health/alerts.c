@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* alerts.c - collects the problems of all members (O3), and logs an event when each begins and ends.
+/* alerts.c - collects the problems of all members, and logs an event when each begins and ends.
  * A problem has one of four sources, and the first source that names it wins:
  *   1. The member's own report.
  *   2. This node's warnings about another member.
@@ -255,7 +255,7 @@ static void alerts_links(struct health *health, unsigned peer)
 }
 
 /* Reports a member that lacks log entries, unless another problem explains that. Such a member lowers may_fail, and
- * the operator needs to see why (O12). */
+ * the operator needs to see why. */
 static void alerts_behind(struct health *health, unsigned peer)
 {
     const struct member_view *view = node_view_of(health, peer);
@@ -319,7 +319,7 @@ static unsigned alerts_group_members(const struct health *health, enum equal_set
     return groups;
 }
 
-/* Reports settings that differ between members (O10). Nodes reload a shared file within a second or two, so such
+/* Reports settings that differ between members. Nodes reload a shared file within a second or two, so such
  * short differences are not shown. */
 static void alerts_settings(struct health *health)
 {
@@ -373,7 +373,7 @@ static void alerts_no_leader(struct health *health, const struct presence *prese
     alerts_raise_text(health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns, &text);
 }
 
-/* --- O9: work that is stuck. A problem names the worst queue or type. --- */
+/* --- work that is stuck. A problem names the worst queue or type. --- */
 
 struct amount {
     char text[64];
@@ -554,7 +554,7 @@ static void alerts_application(struct health *health, const struct overview_appl
                      text_about_duration(application->messages.age_ms).text);
 }
 
-/* Every replica meets the same faults in commands and timers, so they are a problem of the cluster (O14). */
+/* Every replica meets the same faults in commands and timers, so they are a problem of the cluster. */
 static void alerts_faults(struct health *health)
 {
     struct problem_text text;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* cluster_health.c - exchanges the members' health in reports (O1), and concludes whether the cluster works and how
- * many voters may still fail (O2).
+/* cluster_health.c - exchanges the members' health in reports, and concludes whether the cluster works and how
+ * many voters may still fail.
  * Owns: the newest report of each member.
  *
  * A "view" is what this node knows about one member. The member is "heard" while its reports arrive, and "silent" once
@@ -19,8 +19,8 @@
 #include "server/node/health/health.h"
 
 #define CLUSTER_HEALTH_SILENCE_NS (2000 * NODE_MS)
-#define CLUSTER_HEALTH_WISH_NS    (500 * NODE_MS)     /* for concurrent stop requests to cross (O11) */
-#define CLUSTER_HEALTH_OUTAGE_MS  10000               /* O11: longer than an election with split votes */
+#define CLUSTER_HEALTH_WISH_NS    (500 * NODE_MS)     /* for concurrent stop requests to cross */
+#define CLUSTER_HEALTH_OUTAGE_MS  10000               /* longer than an election with split votes */
 #define CLUSTER_HEALTH_DISPUTE_NS (30000 * NODE_MS)   /* D7: between transfers, which priorities may undo */
 #define CLUSTER_HEALTH_AGE_MS_MAX (UINT64_C(1) << 40) /* 35 years; sums of ages cannot overflow */
 
@@ -28,7 +28,7 @@ struct node_cluster_health {
     struct member_view of[RAFT_MEMBERS_MAX]; /* by peer number */
     uint64_t updated_ns;
     uint64_t hand_over_ns; /* D7: no transfer before then */
-    uint64_t stop_wish_ns; /* O11: since when this node wants to stop; 0 = it does not */
+    uint64_t stop_wish_ns; /* since when this node wants to stop; 0 = it does not */
     bool may_stop;
     bool has_had_three; /* voters, since the wish. The removal of a dead voter must not release a node that waits. */
 };
@@ -202,7 +202,7 @@ void node_report_message(struct health *health, const struct transport_message *
     if (body.health.state.role != ROLE_STARTING) cluster_health_send(health, message->peer, &empty);
 }
 
-/* Decides whether a member is heard, silent or neither (O2). An open connection proves nothing, because a stopped
+/* Decides whether a member is heard, silent or neither. An open connection proves nothing, because a stopped
  * process keeps its connections. A closed connection does prove that no report will arrive. */
 static void cluster_health_check_silence(struct health *health, unsigned peer, struct member_view *view)
 {
@@ -425,7 +425,7 @@ void node_dispute_hand_over(struct health *health)
     node_wake(health, NODE_LOOP);
 }
 
-/* --- O11: a stop that waits --- */
+/* --- a stop that waits --- */
 
 static bool stop_finds_outage(const struct overview *o)
 {

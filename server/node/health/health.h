@@ -44,7 +44,7 @@ struct quota_lowering {
     uint64_t from_bytes, to_bytes;
 };
 
-/* A member's health, in the wire format of a report (O1). A newer build may add fields at the end. */
+/* A member's health, in the wire format of a report. A newer build may add fields at the end. */
 struct member_health {
     uint32_t bytes; /* of this struct in the sender's build; the problems follow */
     uint32_t problem_count;
@@ -86,11 +86,11 @@ struct report_body {
 struct member_view {
     raft_member id;
     bool has_reported;
-    bool is_heard;        /* the member's report is fresh (O2) */
+    bool is_heard;        /* the member's report is fresh */
     bool is_silent;       /* a member that has had no time to report yet is neither heard nor silent */
     uint64_t heard_ns;    /* when the last report came, or when this node began to wait for the first report */
     uint64_t listened_ns; /* how long this node has run since heard_ns */
-    struct member_progress progress; /* how far the member has caught up (O12) */
+    struct member_progress progress; /* how far the member has caught up */
     struct report_body latest;
 };
 
@@ -107,7 +107,7 @@ struct presence {
 /* By peer number, as of the last node_views_update(). This node is always heard. */
 const struct member_view *node_view_of(const struct health *health, unsigned peer);
 bool node_view_misses(const struct member_view *view, raft_member id);
-/* After this long without a report, a member is silent (O2). */
+/* After this long without a report, a member is silent. */
 uint64_t node_silence_ns(const struct health *health);
 /* As the leader of a disputed state, hand over to a voter that can bring the log to more voters (D7). */
 void node_dispute_hand_over(struct health *health);
@@ -123,7 +123,7 @@ struct presence node_cluster_presence(const struct health *health, const struct 
 unsigned node_cluster_leader(const struct health *health);
 /* Whether this leader cannot serve commands, because of its own trouble or because too few voters can store them. */
 bool node_cluster_leader_refuses(const struct health *health, const struct node_status *status);
-/* Find out whether a node that wants to stop may do so (O11). The overview must have its problems. */
+/* Find out whether a node that wants to stop may do so. The overview must have its problems. */
 void node_stop_judge(struct health *health, const struct node_status *status, const struct overview *overview);
 bool health_may_stop(struct health *health); /* as node_may_stop() */
 /* Set level, headline and sentence of an overview that is otherwise complete. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* member_health.c - the health of this member: its statistics, the problems that they reveal, and its readiness. The
- * member's report carries all of this to the other members (O1). */
+ * member's report carries all of this to the other members. */
 #include <inttypes.h>
 #include <string.h>
 #include <sys/param.h>
@@ -247,7 +247,7 @@ static bool health_catches_up(const struct health *health, const struct node_sta
     /* A replica that replays the log has lost a state that clients have seen. */
     if (status->runner.applied_index < health->machine->reached.index) return true;
 
-    /* O7: if all voters lag alike, as in a pause, clients would find no better node. */
+    /* If all voters lag alike, as in a pause, clients would find no better node. */
     return !node_member_progress(&health->apply, health->identity.member_id).is_caught_up;
 }
 

@@ -38,7 +38,7 @@ struct node_overview {
     struct overview_row totals; /* this node's counters at the newest row */
 };
 
-/* --- O8: the application's figures: quota, keys, entities, queues and dead letters --- */
+/* --- the application's figures: quota, keys, entities, queues and dead letters --- */
 
 /* The state machine that could be asked now; NULL = none. A replay would show work that was finished long ago. */
 static struct child *application_child(const struct health *health)
@@ -137,7 +137,7 @@ static void application_status(const struct health *health, struct node_status *
     bool is_host = host_bytes != 0 && (bytes == 0 || host_bytes < bytes);
     if (is_host) bytes = host_bytes;
 
-    /* A state in SSTables needs disk space instead (DK14). */
+    /* A state in SSTables needs disk space instead. */
     uint64_t memtable_bytes = health->options.memtable_bytes;
     bool is_on_disk = ret->runner.uses_map && memtable_bytes != 0 && memtable_bytes < totals->quota_bytes;
     if (!is_on_disk && bytes != 0 && totals->quota_bytes > bytes / 2)

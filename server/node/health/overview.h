@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* overview.h - the whole cluster as one node sees it: health (O2), problems (O3), members, history and events.
+/* overview.h - the whole cluster as one node sees it: health, problems, members, history and events.
  * Readers only display these values, and draw no conclusions of their own. All texts but those of faults are printable ASCII. The clocks of
  * hosts differ, so every time is an age in milliseconds. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_OVERVIEW_H
@@ -15,7 +15,7 @@ enum {
     OVERVIEW_NOBODY = RAFT_MEMBERS_MAX,
 };
 
-/* The figures that a member reports about itself (O1); 0 = not known. This is a part of the report's wire format. */
+/* The figures that a member reports about itself; 0 = not known. This is a part of the report's wire format. */
 struct overview_figures {
     char version[24], build_commit[24]; /* of the build */
     char machine_version[32];           /* of the machine that runs */
@@ -24,7 +24,7 @@ struct overview_figures {
     uint64_t leading_ms; /* 0 = the member does not lead */
     raft_term term;
     raft_index commit, durable;
-    uint64_t apply_lag_us; /* how long the oldest unapplied entry has waited (O7) */
+    uint64_t apply_lag_us; /* how long the oldest unapplied entry has waited */
     uint64_t disk_free_bytes, disk_total_bytes, memory_bytes;
     /* Of the last second. */
     uint32_t commands_per_second, commit_p50_us, commit_p99_us, flush_p99_us;
@@ -36,7 +36,7 @@ struct overview_node {
     raft_member id;                    /* 0 = not known yet */
     uint8_t member, priority;          /* member: enum configuration_role; 0 = not a member yet */
     bool is_heard;                     /* otherwise the fields from `role` on are old, or empty */
-    bool is_present;                   /* the member is a voter that counts for may_fail (O2) */
+    bool is_present;                   /* the member is a voter that counts for may_fail */
     uint64_t heard_ms;                 /* the age of the last report; UINT64_MAX = none has come */
     /* To show in place of the role: the worst problem, or "catching up", "stopping"; "" = show the role. */
     const char *state;
@@ -76,10 +76,10 @@ struct overview_row {
 
 struct overview_wait {
     uint64_t age_ms;
-    bool is_stuck; /* the wait is long enough to be a problem (O9) */
+    bool is_stuck; /* the wait is long enough to be a problem */
 };
 
-/* The application, as this node's state machine has it (O8). */
+/* The application, as this node's state machine has it. */
 struct overview_application {
     const struct application *figures;                   /* NULL = the machine has none, or has not started yet */
     struct overview_wait timers;                         /* by how much the next timer is overdue */
@@ -132,7 +132,7 @@ struct node_gauges {
         uint64_t used, limit; /* used <= limit; limit 0 = not known */
         double ratio;
     } queues[NODE_QUEUES];
-    uint64_t machine_call_ns; /* for how long the present call into the machine has made no progress (X9) */
+    uint64_t machine_call_ns; /* for how long the present call into the machine has made no progress */
 };
 /* The values of this moment. The node need not be operational. */
 struct node_gauges node_gauges_read(const struct node *node);

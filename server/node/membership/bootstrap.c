@@ -302,7 +302,7 @@ static uint64_t bootstrap_quota_bytes(const struct node_options *o)
     return MIN(o->first_quota_bytes, budget_quota_bytes(free_bytes));
 }
 
-/* Chooses the values that all replicas share for the lifetime of the cluster (M10). */
+/* Chooses the values that all replicas share for the lifetime of the cluster (H12). */
 static struct machine_constants bootstrap_constants(struct membership *membership)
 {
     struct machine_constants constants = {.first_quota_bytes = bootstrap_quota_bytes(&membership->options)};

@@ -39,7 +39,7 @@ enum change_step {
     CHANGE_DIAL,     /* connect to the new node, and check that it is fresh and compatible (I2, R11) */
     CHANGE_CONFIRM,  /* the configuration is as requested; wait until the member itself answers */
     CHANGE_LEARN,    /* add the node as a learner (T36) */
-    CHANGE_CATCH_UP, /* wait until the learner has caught up (O12) */
+    CHANGE_CATCH_UP, /* wait until the learner has caught up */
     CHANGE_VOTE,     /* change the voters, in one joint configuration */
     CHANGE_MOVE,     /* change a member's addresses */
     CHANGE_PRIORITY, /* set a member's priority; also the last step of any other change that requests a priority */
@@ -213,7 +213,7 @@ static bool change_has_heard(const struct membership *membership, raft_member id
 }
 
 /* Returns a voter of `target` that must catch up before the old member may leave, or 0 if there is none. To serve
- * commands, a cluster needs a majority that has the log, and one caught-up replica (O2). */
+ * commands, a cluster needs a majority that has the log, and one caught-up replica. */
 static raft_member change_awaited_voter(const struct membership *membership, const struct configuration *target)
 {
     const struct configuration *now = &node_configuration_latest(&membership->replication)->configuration;

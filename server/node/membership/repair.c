@@ -208,7 +208,7 @@ static struct storage_incoming repair_incoming(const struct membership *membersh
 
 /* Checks that the received snapshot decompresses, belongs to our state machine, and ends at the entry that its
  * sender announced. Stores the snapshot's configuration in *ret. The state itself is not restored here. If that
- * fails later, the replica halts and asks for a state transfer (D3). */
+ * fails later, the replica halts and asks for a state transfer. */
 static int repair_snapshot_read(struct membership *membership, struct storage_install_configuration *ret,
                                 bool *ret_has_pairs)
 {

@@ -27,7 +27,7 @@ void membership_stop(struct membership *membership)
     membership->changed = true;
 }
 
-/* Whether to wait for a snapshot, because it spares the next start a long replay and can finish in time (N1). */
+/* Whether to wait for a snapshot, because it spares the next start a long replay and can finish in time. */
 static bool stop_awaits_snapshot(const struct membership *membership)
 {
     if (membership->options.snapshot_after_bytes == 0) return false;
@@ -77,7 +77,7 @@ bool membership_drained(const struct membership *membership)
     if (!node_is_operational(membership) || membership->failed != 0) return true;
     if (membership->now_ns >= membership->stop->deadline_ns + NODE_STOP_NS) return true;
 
-    /* The next start needs the snapshot that is being taken (J7, N1). */
+    /* The next start needs the snapshot that is being taken (J7). */
     if (node_snapshots_healing(&membership->apply) || stop_awaits_snapshot(membership)) return false;
 
     /* An entry that other members made durable may be applied here before it is on this disk. A clean stop waits for

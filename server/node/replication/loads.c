@@ -2,7 +2,7 @@
 /* loads.c - reads old entries from the disk, for peers that lag behind the ring.
  * Thread: loop, except loads_control_work(). Owns: a range of entries for each such peer.
  *
- * The transport sends the entries directly from LMDB's map (J9). The control thread verifies them first, which also
+ * The transport sends the entries directly from LMDB's map. The control thread verifies them first, which also
  * pages them in, so the loop does not wait for the disk. Only a peer that is too slow is served from a copy.
  *
  *   IDLE -> WANTED     the core asks for entries

@@ -37,7 +37,7 @@ struct replication {
     struct storage_reader *snapshot_reader; /* used by the thread "snapshots" alone */
     struct storage_reader *machine_reader;  /* used by the thread NODE_MACHINE alone */
     struct storage_reader *loop_reader;
-    /* One each, because a reader may hold a range of entries in LMDB's map (J9). */
+    /* One each, because a reader may hold a range of entries in LMDB's map. */
     struct storage_reader *peer_readers[RAFT_MEMBERS_MAX];
     struct storage_reader *child_readers[NODE_CHILDREN_MAX];
     struct ring *ring;
@@ -52,7 +52,7 @@ struct replication {
     unsigned peers_used; /* peers.c: all peer numbers ever assigned are below this, which shortens loops */
 
     /* The layers above set these fields. */
-    bool declines_leadership; /* handover.c: the core was told not to lead (M5, X4, X10, I6) */
+    bool declines_leadership; /* handover.c: the core was told not to lead (M5, X4, I6) */
     /* skip_promises.c: the term in which each peer counts as disconnected; 0 = none */
     raft_term silent_terms[RAFT_MEMBERS_MAX];
 
@@ -63,7 +63,7 @@ struct replication {
     /* The read rounds up to ready_ticket are confirmed with this index, and those up to failed_ticket are given up. */
     void (*on_reads_confirmed)(void *listener, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index);
     void (*on_snapshot_wanted)(void *listener, raft_index needed); /* a member needs a newer snapshot */
-    bool (*member_is_caught_up)(void *listener, raft_member id);   /* a query rather than an event (O12) */
+    bool (*member_is_caught_up)(void *listener, raft_member id);   /* a query rather than an event */
     struct member_indexes (*member_indexes)(void *listener, raft_member id);
 
     /* Each of these structs is defined in the file of its name. */
@@ -230,7 +230,7 @@ enum fetch_kind {
     /* A snapshot that reaches entry `needed`. index and crc name the part that is held; if the donor does not have that
      * snapshot, it sends its newest one from the beginning. The caller gets what storage_install_chunk() takes. */
     FETCH_SNAPSHOT,
-    FETCH_FILE, /* a version's file, by sha256 (U5) */
+    FETCH_FILE, /* a version's file, by sha256 */
     /* The stream of pairs (storage/snapshot/transfer.h) of the pinned snapshot with this index and crc (DK10).
      * total_bytes is TRANSFER_SIZE_UNKNOWN until the donor nears the end, and 0 if it cannot continue. */
     FETCH_PAIRS,
@@ -483,8 +483,8 @@ uint64_t node_promise_ns(const struct replication *replication);
  * from now the core must grant no vote; 0 = the present setting covers that promise. */
 uint64_t node_promise_inherit(struct replication *replication, uint64_t previous_ns);
 
-/* --- retention.c: what this node keeps for members and backups that read from it (J10). */
-/* Tell the storage which entries the readers need. interval_bytes: the log between two snapshots (N1). */
+/* --- retention.c: what this node keeps for members and backups that read from it. */
+/* Tell the storage which entries the readers need. interval_bytes: the log between two snapshots. */
 void node_retention_step(struct replication *replication, uint64_t interval_bytes);
 
 /* Thread: control, for all functions below. A pin is valid until the next node_pin_newest(), a failed read, or the

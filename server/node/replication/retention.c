@@ -4,7 +4,7 @@
  *
  * Under load, this node may take several snapshots while a follower fetches one. If the log were compacted each time,
  * the follower would finish its transfer only to need another snapshot, and never catch up. So "readers" hold back
- * compaction. A "pin" keeps a snapshot readable after a newer one has replaced it (J10).
+ * compaction. A "pin" keeps a snapshot readable after a newer one has replaced it.
  *
  *   a transfer or a backup  pins its snapshot, and also the log after that snapshot
  *   a follower              needs the log after its match index
@@ -20,7 +20,7 @@
 
 enum {
     PINS_MAX = 4,         /* each pin can keep a replaced snapshot on the disk */
-    BUDGET_INTERVALS = 4, /* a snapshot interval grows with the state (N1), and so does the budget */
+    BUDGET_INTERVALS = 4, /* a snapshot interval grows with the state, and so does the budget */
 };
 #define STALLED_NS (30000 * NODE_MS) /* without progress */
 
@@ -75,7 +75,7 @@ static void pins_review(struct replication *replication)
 
         bool is_stalled = node_clock_ns(replication) - at->progress_ns >= STALLED_NS;
         bool costs_space = index != status.snapshot && storage_needs_pinned_space(replication->storage);
-        bool may_be_wrong = at->installs != status.installs; /* D3: another member's state has replaced ours */
+        bool may_be_wrong = at->installs != status.installs; /* another member's state has replaced ours */
         if (at->readers == 0 || is_stalled || costs_space || may_be_wrong)
             storage_pin_close(&at->pin);
         else if (has_log)
@@ -204,7 +204,7 @@ static raft_index retention_followers_match(struct replication *replication, raf
 
 /* The index after which the other members need this log, connected or not. With SSTables, snapshots come every few
  * seconds, and even a short absence would cost a transfer of the whole state. Any member may be the leader by then, so
- * all of them keep the log (DK11). */
+ * all of them keep the log. */
 static raft_index retention_members_need(struct replication *replication, raft_index base)
 {
     raft_index lowest = UINT64_MAX;
@@ -245,7 +245,7 @@ static uint64_t retention_budget_bytes(const struct replication *replication, co
 {
     if (status->log_stalled || status->snapshot_failed) return 0;
 
-    /* A log that is larger than the state takes longer to send than the state (DK11). */
+    /* A log that is larger than the state takes longer to send than the state. */
     interval_bytes = MAX(interval_bytes, status->tables.state_bytes / BUDGET_INTERVALS);
     return BUDGET_INTERVALS * MIN(interval_bytes, replication->options.map_bytes / NODE_MAP_PER_LOG);
 }

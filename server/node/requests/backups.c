@@ -8,7 +8,7 @@
  *            or the client's index ──> applied here ──> answer
  *   others   queue ──> ring [loop], or disk [control] ──> answer
  *
- * Each request says where to begin, so the only state per backup is a pin on its snapshot (J10). An answer has about
+ * Each request says where to begin, so the only state per backup is a pin on its snapshot. An answer has about
  * 1 MiB. The control thread reads one answer at a time, alternating with its work for peers. */
 #include <string.h>
 #include <sys/param.h>
@@ -20,14 +20,14 @@
 enum {
     BACKUP_JOBS_MAX = 32,
     BACKUP_BUFFER_BYTES = MAX(BACKUP_ANSWER_BYTES + SNAPSHOT_CHUNK_BYTES_MAX, (int)LSM_BATCH_BYTES_MAX),
-    KEEP_INTERVALS = 3,      /* BK6, in units of snapshot_after_bytes */
-    KEEP_PARTS_OF_MAP = 32,  /* BK6: but the map must never become full */
-    KEEP_MS = 3600000,       /* BK6: after a continuous backup's last report */
+    KEEP_INTERVALS = 3,      /* extra log for a continuous backup, in units of snapshot_after_bytes */
+    KEEP_PARTS_OF_MAP = 32,  /* but the map must never become full */
+    KEEP_MS = 3600000,       /* how long the extra log stays after a continuous backup's last report */
     STALLED_MS = 300000,     /* a continuous backup of this age is a problem, */
     FORGOTTEN_MS = 86400000, /* up to this age */
 };
 #define BACKUP_INDEX_WAIT_NS (1000 * NODE_MS)  /* then the client should ask another member */
-#define BACKUP_KEEP_NS       (30000 * NODE_MS) /* BK6: after a request */
+#define BACKUP_KEEP_NS       (30000 * NODE_MS) /* how long the snapshot and its log stay after a request */
 #define BACKUP_MARK_NS       (60000 * NODE_MS)
 
 #define BACKUP_AGE_MS_MAX (UINT64_C(1) << 40) /* 35 years; ages are untrusted, and sums must not overflow */

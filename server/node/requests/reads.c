@@ -197,7 +197,7 @@ static struct node_read *read_queue_at(struct requests *requests, struct node_re
 
 /* The last entry that the running state machine will apply without waiting for anybody. During an upgrade, that is
  * the last entry of the old version. Queries for later entries are parked, so the old version still answers the
- * others while its successor starts (U3). */
+ * others while its successor starts. */
 static raft_index reads_limit(const struct requests *requests)
 {
     const struct child *child = requests->machine->child;

@@ -53,10 +53,10 @@ void requests_machine_request(struct requests *requests, const struct node_machi
 /* --- backups.c: gives the parts of a backup to clients (node_backup()), and knows how old the newest backup is. */
 /* The answer to a question for the leader's index. */
 void node_backups_index(struct requests *requests, uint64_t tag, const struct reply *answer);
-/* How many more bytes of the log this node keeps for backups (BK6). */
+/* How many more bytes of the log this node keeps for backups. */
 uint64_t node_backups_keep_bytes(const struct requests *requests);
 
-/* The backups that clients have reported to this node, and those that any member knows of (BK5). */
+/* The backups that clients have reported to this node, and those that any member knows of. */
 struct backup_ages node_backups_own(const struct requests *requests);
 struct backup_ages node_backups_known(const struct requests *requests);
 /* Another member has reported its own backups. */
@@ -123,7 +123,7 @@ int node_configuration_prepare(struct requests *requests, struct configuration *
  * ENOMEM, or EUNAVAILABLE while leadership is handed over. */
 int node_propose_configuration(struct requests *requests, const struct configuration *configuration);
 
-/* As the leader, append an ENTRY_SNAPSHOT (N1) or an ENTRY_REPLY_RESET (D6) as soon as there is space. */
+/* As the leader, append an ENTRY_SNAPSHOT or an ENTRY_REPLY_RESET as soon as there is space. */
 void node_propose_marker(struct requests *requests, enum entry_type type);
 /* Append the log entry that names a silent member (X5). Returns false if that is not possible in this iteration. */
 bool node_propose_silence(struct requests *requests, raft_member id);

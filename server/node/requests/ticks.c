@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ticks.c - the leader appends a "tick" when the state machine's timers are due (M9), or when a query or an
+/* ticks.c - the leader appends a "tick" when the state machine's timers are due, or when a query or an
  * upgrade needs a recent time (M14, U17).
  *
  * Replicas must fire a timer at the same place in the log, so they cannot use their own clocks. Instead, the state

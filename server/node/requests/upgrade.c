@@ -187,7 +187,7 @@ static double upgrade_pause_seconds(const struct node_upgrade *u)
 }
 
 /* Ends the upgrade if the pause or a finding needs confirmation, and returns whether it has. One plan has all of them,
- * so the operator is asked only once (U15, U16). */
+ * so the operator is asked only once. */
 static bool upgrade_stop_for_confirmation(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
@@ -314,7 +314,7 @@ static bool upgrade_may_pass_halt(struct requests *requests, struct log_point at
     const char *why;
     enum skip_safety safety = node_skip_safety(requests, &why);
 
-    /* Another member has got past the halt, and this node is about to copy its state (D3). */
+    /* Another member has got past the halt, and this node is about to copy its state. */
     if (node_member_past(&requests->apply, at) != 0) return false;
 
     bool is_confirmed =

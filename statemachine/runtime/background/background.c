@@ -8,7 +8,7 @@
  * tick would crash in the same way. So after a skipped tick, a "search" begins: each tick runs only the one item
  * that the previous tick recorded as the suspect. The suspect must be recorded in advance, because a skipped tick
  * leaves no trace in the state. If such a tick is skipped too, its suspect is "blamed", and is disposed of without
- * running its handler (Y12 in README.md). */
+ * running its handler (BG1 in README.md). */
 #include "statemachine/runtime/background/background.h"
 
 #include <sys/param.h>

@@ -76,7 +76,7 @@ struct background_hooks {
     struct pb_job (*describe_job)(struct background *b, struct slice request);
     struct pb_dead_letter (*describe_dead_letter)(struct background *b, struct slice text);
 
-    /* Tell the state machine that a job has used up its attempts (Y16). The state machine may add jobs meanwhile. */
+    /* Tell the state machine that a job has used up its attempts. The state machine may add jobs meanwhile. */
     enum job_return (*return_job)(struct background *b, const struct job *job);
 
     /* An operator discards a job. May be NULL. */
@@ -210,7 +210,7 @@ int32_t queues_configure(struct background *b, const struct pb_queue_settings *w
 int32_t queues_describe(struct background *b, struct slice name);
 int32_t queues_list(struct background *b, uint64_t page);
 
-/* Add the statistics of the queues, the jobs and the dead letters (O8). */
+/* Add the statistics of the queues, the jobs and the dead letters. */
 void queues_report(const struct background *b, struct application *ret);
 
 /* --- jobs.c --- */
@@ -262,7 +262,7 @@ void jobs_timer(struct background *b, uint64_t number, uint64_t resumed_ns, bool
 /* Since when the oldest open job of a queue is open; 0 = the queue has none. */
 uint64_t jobs_oldest_ns(const struct background *b, const struct job_queue *queue);
 
-/* Clamps a job's timestamp after a rewind (Y28). */
+/* Clamps a job's timestamp after a rewind (BG3). */
 void jobs_rewind(const struct background *b, char *record, size_t bytes);
 
 /* For a move: remove a job, write its item to `to`, and return the item's end; NULL = there is no such job. The
@@ -272,7 +272,7 @@ bool jobs_import(struct background *b, uint64_t number, uint64_t due_ns, struct 
 int32_t jobs_take(struct background *b, const struct pb_take_request *request);
 int32_t jobs_renew(struct background *b, const struct pb_renew_request *request);
 
-/* Remove the job that a worker answers (Y17). The runtime then hands the answer to the state machine, or keeps the
+/* Remove the job that a worker answers (BG2). The runtime then hands the answer to the state machine, or keeps the
  * answer. */
 int32_t jobs_finish(struct background *b, const struct pb_finish_request *answer, struct job *ret);
 int32_t jobs_fail(struct background *b, const struct pb_fail_request *request);
@@ -281,7 +281,7 @@ int32_t jobs_list(struct background *b, const struct pb_list_jobs_request *reque
 
 /* --- background.c --- */
 
-/* How long work waits that would add to a state above twice its quota (Y40). */
+/* How long work waits that would add to a state above twice its quota. */
 #define BACKGROUND_RETRY_NS LOCKSTEP_SECONDS(10)
 
 /* Read the request of a method. */
@@ -292,16 +292,16 @@ int32_t background_read_request(struct background *b, uint32_t kind, bool is_que
 int32_t background_serve(struct background *b, enum pb_kind kind, const union pb_any *request);
 
 /* Do the work that is due, within the tick's budget. `follows_skip` says that the previous tick crashed the state
- * machine and was skipped (Y12). */
+ * machine and was skipped (BG1). */
 void background_tick(struct background *b, bool follows_skip);
 
-/* The time to ask for, if the oldest work is due at `due_ns` (M9). */
+/* The time to ask for, if the oldest work is due at `due_ns`. */
 static inline uint64_t background_due_ns(const struct background *b, uint64_t due_ns)
 {
     return due_ns > b->tick_ns ? due_ns : b->tick_ns + 1;
 }
 
-/* --- rewinds of log time (Y28, Y42) --- */
+/* --- rewinds of log time (BG3) --- */
 
 enum {
     REWINDS_MAX = 16,

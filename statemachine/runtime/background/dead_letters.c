@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* dead_letters.c - stores the messages, timers and answers that could not be handled, until an operator resends or
- * drops them. They are not retried automatically, because a deterministic handler would usually fail again (Y14 in
- * README.md).
+ * drops them. They are not retried automatically, because a deterministic handler would usually fail again.
  *
  * A dead letter is a system row with a struct dead_letter_head and a text that only the runtime interprets. A second
  * row finds it by the hash of that text, so that equal dead letters become "copies" of one. A timer that fails every

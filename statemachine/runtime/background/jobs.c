@@ -14,7 +14,7 @@
  * A job is a system row: a struct job_head, the request, which only the runtime reads, and the reason of the last
  * failure. The row's timer ends a lease or a pause. A second system row has the names of the clients that took the
  * job, if any has a name.
- * Rules, defined in README.md: Y16 a-worker-does; Y17 at-least-once; Y30 own-jobs. */
+ * Rules, defined in README.md: BG2 at-least-once; BG4 own-jobs. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <sys/param.h>
@@ -51,7 +51,7 @@ static bool job_load(struct background *b, uint64_t number, struct job *ret)
 }
 
 /* Format the id as COUNT-MILLISECONDS-BUCKET. A restored cluster reuses counts, but at a later time, so ids stay
- * unique (Y17). */
+ * unique (BG2). */
 struct slice job_id(const struct job *job, char to[JOB_ID_BYTES])
 {
     char *end = format_number(to, job->number / BUCKETS);
@@ -75,7 +75,7 @@ static int32_t job_refuse_absent(struct background *b, struct slice id)
 }
 
 /* Load a job and its queue by id. Unless empty, `queue` must match, because the API server has checked the client's
- * permission against that name (Y29). */
+ * permission against that name (F18). */
 static int32_t job_find(struct background *b, struct slice queue, struct slice id, struct job *ret)
 {
     char own[JOB_ID_BYTES];
@@ -113,7 +113,7 @@ static void job_assign(struct background *b, const struct job *job)
         system_row_write(b, SYSTEM_ROW_WORKER, NUMBER_KEY(job->number), takers, (size_t)(end - takers));
 }
 
-/* Like job_find(), but the job is only visible to the `takers_max` clients that took it most recently (Y30). */
+/* Like job_find(), but the job is only visible to the `takers_max` clients that took it most recently (BG4). */
 static int32_t job_find_own(struct background *b, struct slice queue, struct slice id, unsigned takers_max,
                             struct job *ret)
 {
@@ -238,8 +238,7 @@ static bool job_has_attempts(const struct job *job)
     return job->head.attempt - job->head.attempts_before < job->queue.retries.attempts;
 }
 
-/* The job has used up its attempts. The job stays as a failed job, unless the state machine handles the failure
- * (Y16). */
+/* The job has used up its attempts. The job stays as a failed job, unless the state machine handles the failure. */
 static void job_give_up(struct background *b, struct job *job, bool may_run_handler)
 {
     /* If the handler has to wait for space, this timer brings the job back here. */
@@ -264,7 +263,7 @@ void jobs_timer(struct background *b, uint64_t number, uint64_t resumed_ns, bool
     struct job job;
     (void)job_load(b, number, &job);
 
-    /* A worker cannot renew its lease during an outage, so the lease restarts when the cluster resumes (Y16). */
+    /* A worker cannot renew its lease during an outage, so the lease restarts when the cluster resumes. */
     uint64_t resumed_end_ns = resumed_ns + LOCKSTEP_MILLISECONDS(job.head.lease_ms);
     if (job.head.state == JOB_STATE_TAKEN && resumed_end_ns > b->time_ns) {
         if (job.head.lease_ms > LEASE_MS_RESUMED_AGAIN) job.head.lease_ms = LEASE_MS_RESUMED_AGAIN;
@@ -418,7 +417,7 @@ int32_t jobs_fail(struct background *b, const struct pb_fail_request *request)
 }
 
 /* An answer is accepted even from a worker whose lease has expired. The work is done by then, and rejecting the
- * answer would only cause it to be repeated (Y17). */
+ * answer would only cause it to be repeated (BG2). */
 int32_t jobs_finish(struct background *b, const struct pb_finish_request *answer, struct job *ret)
 {
     int32_t code = job_find_own(b, answer->queue, answer->id, TAKERS_MAX, ret);

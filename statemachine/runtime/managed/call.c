@@ -3,7 +3,7 @@
  *
  * A "call" is one run of one of the author's functions, between managed_call_begin() and managed_call_end(). A
  * change goes into the host's map immediately, so the call reads its own writes. The end of the call commits the
- * changes, or rolls them back. Events are buffered, and published only on success (MS2 and MS3 in README.md).
+ * changes, or rolls them back. Events are buffered, and published only on success (MS2 in README.md).
  *
  * The API returns no error codes for the author to check. The first misuse is recorded in call->failure, and
  * overrides whatever the author's function returns.
@@ -122,7 +122,7 @@ void managed_call_progresses(const struct managed_call *call)
     call->interface.host->progress(call->interface.host->context);
 }
 
-/* Only a bounded number of changes count as progress, so that an endless loop still times out (MS11). */
+/* Only a bounded number of changes count as progress, so that an endless loop still times out. */
 static inline void managed_change_begin(struct managed_call *call)
 {
     if (call->progress_left == 0) return;

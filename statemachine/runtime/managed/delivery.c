@@ -10,7 +10,7 @@
  *
  * A delivery that cannot be made now stays in the state as text: the name of its client, a zero, and a DeadLetter.
  * That is the form of a dead letter, and of an answer that waits for space.
- * Rules, defined in README.md: MS6 quota; MS13 each-timer-once; MS14 each-answer-once; MS15 work-keeps-its-handler. */
+ * Rules, defined in README.md: MS13 each-timer-once; MS14 each-answer-once. */
 #include <stdio.h>
 #include <sys/param.h>
 #include <xxhash.h>
@@ -196,7 +196,7 @@ static bool managed_tick_find_work(struct background *b, uint64_t *ret_mark)
     return true;
 }
 
-/* Deliver a due timer or a waiting answer. For the quota (MS6), the space freed by a timer's row is credited to the
+/* Deliver a due timer or a waiting answer. For the quota, the space freed by a timer's row is credited to the
  * call, so that a timer can always set itself again. An answer's row gets no credit, because the quota never
  * admitted that row. */
 static void managed_tick_deliver(struct managed *managed, struct due_row row, bool is_blamed)
@@ -393,7 +393,7 @@ static bool delivery_is_partial(struct slice text)
 }
 
 /* Deliver a dead letter again, and remove it if that succeeds. The handler sees the name of the worker that sent the
- * answer, so that a resend does not lend it the operator's identity (Y14). */
+ * answer, so that a resend does not lend it the operator's identity. */
 int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
 {
     struct dead_letter dead_letter;
@@ -404,7 +404,7 @@ int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id)
     if (delivery_is_partial(dead_letter.text))
         return REFUSE(managed, LOCKSTEP_MALFORMED, "the machine cannot take this answer; drop the dead letter");
 
-    /* Success frees the dead letter's text, so the handler may add that many bytes even to a full state (MS6). */
+    /* Success frees the dead letter's text, so the handler may add that many bytes even to a full state. */
     code = delivery_call(managed, &delivery, managed_usage_bytes(managed) + dead_letter.text.size, GROWTH_OF_COMMAND);
     if (code == 0) dead_letter_remove_copies(&managed->background, &dead_letter, 1);
 

@@ -21,12 +21,12 @@ static_assert(MANAGED_ROW_BYTES_MAX + 2048 <= SYSTEM_ROW_BYTES_MAX,
 enum {
     MANAGED_ROW_DUE = 0, /* not a row: an entry in the index of rows by due time */
     MANAGED_ROW_TIMER = SYSTEM_ROW_OWN,
-    MANAGED_ROW_ANSWER,  /* a job's answer that waits for free space (MS6) */
+    MANAGED_ROW_ANSWER,  /* a job's answer that waits for free space */
     MANAGED_ROW_EVENTS,  /* a chunk of the events of convert() (MS16) */
-    MANAGED_ROW_REWINDS, /* the only row has a struct rewinds, and the last key that its pass has visited (Y42) */
+    MANAGED_ROW_REWINDS, /* the only row has a struct rewinds, and the last key that its pass has visited */
 };
 
-/* The `owner` of a job says what the version that added the job would do with its answer (MS15). */
+/* The `owner` of a job says what the version that added the job would do with its answer. */
 enum {
     JOB_UNDECLARED, /* that version has neither on_answer() nor handles() */
     JOB_AWAITED,
@@ -49,7 +49,7 @@ struct managed_call {
     /* 0; or lockstep's own result, which overrides the author's: a code of enum lockstep_refusal, or
      * LOCKSTEP_ENOMEM. */
     int failure;
-    uint64_t progress_left;  /* how many more changes count as progress (MS11) */
+    uint64_t progress_left;  /* how many more changes count as progress */
     uint64_t change_count;   /* since the start; a change counts once more for each KiB */
     uint64_t written_bytes;  /* by this call (MS17) */
     size_t pairs_until_poll; /* lockstep_next() finds so many more pairs before it polls the host (H9) */
@@ -130,7 +130,7 @@ bool managed_call_remove(struct managed_call *call, enum managed_keyspace keyspa
 /* Append bytes from the `events` of an earlier call. A lack of memory sets call->failure. */
 void managed_call_add_events(struct managed_call *call, struct slice bytes);
 
-/* Tells the node's watchdog that the call is not hung (MS11). */
+/* Tells the node's watchdog that the call is not hung. */
 void managed_call_progresses(const struct managed_call *call);
 
 /* --- rows.c --- */
@@ -157,13 +157,13 @@ struct due_row managed_rows_earliest(const struct managed *managed);
 bool managed_rows_next(const struct managed *managed, uint8_t type, char buffer[MANAGED_ROW_KEY_BYTES_MAX],
                        struct slice *key);
 
-/* Adjust the next rows for the oldest of managed->rewinds, and store what remains to be done (Y42). */
+/* Adjust the next rows for the oldest of managed->rewinds, and store what remains to be done. */
 void managed_rewind_step(struct managed *managed);
 
 /* Read managed->rewinds from a restored map. */
 void managed_rewind_restore(struct managed *managed);
 
-/* --- quota.c: usage and quota (MS6) --- */
+/* --- quota.c: usage and quota --- */
 
 /* The cause of growth: a client's command, or a timer or job that the state machine has already accepted. */
 enum managed_growth { GROWTH_OF_COMMAND, GROWTH_OF_PROMISED_WORK };
@@ -187,7 +187,7 @@ int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id);
 /* Whether this version has a handler for the work with this name. */
 bool managed_handles(const struct managed *managed, enum lockstep_work work, struct slice name);
 
-/* Look for pending work that this version cannot handle (MS15). Returns 0, or a code with the reason in `why`.
+/* Look for pending work that this version cannot handle. Returns 0, or a code with the reason in `why`.
  * O(timers + jobs). */
 int32_t managed_check_pending_work(struct managed *managed);
 
@@ -209,7 +209,7 @@ int managed_check_rows(void *machine, struct runtime_check *ret);
 int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, struct slice request);
 void managed_report(void *machine, struct application *ret);
 
-/* --- tables.c and row_json.c: the tables that the author describes (MS20) --- */
+/* --- tables.c and row_json.c: the tables that the author describes --- */
 
 /* Add the response to the empty reply, and return 0; or return a code with the reason in `why`. */
 int32_t managed_list_tables(struct managed *managed);

@@ -4,7 +4,7 @@
  * An event belongs to a command, and convert() runs outside any command. So its events wait in system rows until the
  * next one. As a part of the state, they reach the same position on every replica, even across a snapshot.
  *
- * Thread: the state machine thread. Rules: MS16 convert-is-watched; DK17 convert-on-read. */
+ * Thread: the state machine thread. Rules: MS16 convert-is-watched; BG5 convert-on-read. */
 #include <endian.h>
 #include <stdio.h>
 #include <sys/param.h>

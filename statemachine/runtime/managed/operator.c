@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* operator.c - serves the methods of workers and operators, and gives the statistics for `status`.
  * Thread: the state machine thread.
- * Rules, defined in README.md: MS8 operator's-methods; MS10 full-before-the-quota. */
+ * Rule, defined in README.md: MS8 operator's-methods. */
 #include <sys/param.h>
 
 #include "statemachine/runtime/managed/managed_internal.h"
@@ -137,7 +137,7 @@ int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, s
     return code;
 }
 
-/* Clients can never push the usage above the quota, so `status` uses a margin to call the quota reached (MS10).
+/* Clients can never push the usage above the quota, so `status` uses a margin to call the quota reached.
  * refused_bytes is lost on a restart; the other two margins follow from the state alone. */
 void managed_report(void *machine, struct application *ret)
 {

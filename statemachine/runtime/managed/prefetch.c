@@ -64,7 +64,7 @@ static const struct lockstep_command *prefetch_batch_next(struct lockstep_batch 
     }
 
     /* After a crash, peek() shows nothing. Then the current command must not reach prefetch() either.
-     * Otherwise a bug in that function would crash again, and get the command skipped (X3). */
+     * Otherwise a bug in that function would crash again, and get the command skipped. */
     struct lockstep_payload commands[MAP_PREFETCH_KEYS_MAX] = {{command->payload, command->payload_bytes}};
     const size_t later_count = batch->inner->peek(batch->inner, commands + 1, MAP_PREFETCH_KEYS_MAX - 1);
     if (later_count > 0) batch->announced_count = prefetch_commands(batch->managed, commands, 1 + later_count) - 1;

@@ -4,7 +4,7 @@
  * Usage is the size of all keys and values plus a fixed overhead per pair. The actual memory depends on the
  * allocator and on the shape of the tree, so a quota on that would make replicas reject different commands.
  *
- * Thread: the state machine thread. Rule, defined in README.md: MS6 quota. */
+ * Thread: the state machine thread. */
 #include <inttypes.h>
 
 #include "statemachine/runtime/managed/managed_internal.h"

@@ -10,7 +10,7 @@
  *   a row        key: type, the row's key                        value: due_ns, the record
  *   its timer    key: MANAGED_ROW_DUE, due_ns big-endian, and the key above    value: rewinds_mark()
  *
- * A row from a snapshot is untrusted. Rule, defined in statemachine/runtime/background/README.md: Y28 rewind. */
+ * A row from a snapshot is untrusted. Rule, defined in statemachine/runtime/background/README.md: BG3 rewind. */
 #include <endian.h>
 
 #include "base/copy.h"

@@ -2,9 +2,7 @@
 /* snapshot.c - writes the state of a managed state machine, restores it, and lets a new version convert it.
  * Thread: the state machine thread; managed_snapshot_write() runs on the writer thread, and reads only its argument.
  *
- * The host stores the map, so the runtime writes only struct managed_head.
- *
- * Rule, defined in README.md: MS7 same-map-after-upgrade. */
+ * The host stores the map, so the runtime writes only struct managed_head. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <xxhash.h>
@@ -117,7 +115,7 @@ static int managed_read_state(struct managed *managed, struct lockstep_reader *r
     return rc == 0 && extra_bytes != 0 ? managed_explain(reader, LOCKSTEP_ECORRUPT, MANAGED_WRONG_HASH) : rc;
 }
 
-/* Run the author's convert() on a state written by another version. A failure rejects the upgrade (MS7). */
+/* Run the author's convert() on a state written by another version. A failure rejects the upgrade. */
 static int managed_convert(struct managed *managed, struct lockstep_reader *reader)
 {
     struct managed_call *call = &managed->call;
@@ -141,7 +139,7 @@ static bool managed_convert_would_change(struct managed *managed, const char *fr
     return managed_call_end(&managed->call, returned, NULL) == LOCKSTEP_READ_ONLY;
 }
 
-/* Catch an author who has added a conversion but forgotten to change the version text (MS7). A convert() that also
+/* Catch an author who has added a conversion but forgotten to change the version text. A convert() that also
  * changes the map of an unknown version ignores the text, and so proves nothing. */
 static int managed_check_version_text(struct managed *managed, struct lockstep_reader *reader)
 {

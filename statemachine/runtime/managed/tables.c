@@ -4,7 +4,7 @@
  * The author offers tables and rows, and this file decides when a page is full. Nothing is kept between two pages: a
  * client continues after the last id that it has received.
  *
- * Thread: the state machine thread. Rule, defined in README.md: MS20 a-page-costs-a-page. */
+ * Thread: the state machine thread. */
 #include <stdio.h>
 #include <sys/param.h>
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_config.c - the parsed tree and the source position of each value (README.md G1 to G3). config_against_tomllib.py
+/* test_config.c - the parsed tree and the source position of each value. config_against_tomllib.py
  * tests which texts are accepted. */
 #include "base/config.h"
 
@@ -113,7 +113,7 @@ TEST(file_is_read_and_one_that_cannot_be_read_is_named)
     config_close(NULL);
 }
 
-TEST(text_beyond_the_limit_is_refused_before_it_is_looked_at) /* G3 */
+TEST(text_beyond_the_limit_is_refused_before_it_is_looked_at)
 {
     char *text = malloc(CONFIG_BYTES_MAX + 1);
     ck_assert_ptr_nonnull(text);
@@ -128,7 +128,7 @@ TEST(text_beyond_the_limit_is_refused_before_it_is_looked_at) /* G3 */
 }
 
 /* If the parser reserved too little memory for the tree, an assertion would end the test. */
-TEST(densest_texts_fit_the_memory_that_was_set_aside) /* G3 */
+TEST(densest_texts_fit_the_memory_that_was_set_aside)
 {
     static const struct {
         const char *begin, *repeat;

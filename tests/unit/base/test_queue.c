@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_queue.c - records arrive once, whole and in order, and a full queue refuses (README.md Q1 and Q2). */
+/* test_queue.c - records arrive once, whole and in order, and a full queue refuses. */
 #include "base/queue.h"
 
 #include "tests/support/unit.h"
@@ -84,7 +84,7 @@ static void *mpsc_produce(void *argument)
     return NULL;
 }
 
-TEST(mpsc_keeps_each_producers_order_and_loses_nothing) /* Q1 */
+TEST(mpsc_keeps_each_producers_order_and_loses_nothing)
 {
     struct mpsc_run run = {.count_each = unit_rounds(200000)};
     ck_assert(mpsc_open(&run.queue, 16, sizeof(struct record)));

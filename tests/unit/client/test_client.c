@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_client.c - tests the client library against fake_cluster.py, which refuses, loses or delays calls on request,
- * and against listeners that are not lockstep servers. C1 to C4 are client.h's rules. */
+ * and against listeners that are not lockstep servers. The C rules are in clients/c/README.md. */
 #include <arpa/inet.h>
 #include <netinet/in.h>
 #include <poll.h>
@@ -74,7 +74,7 @@ TEST(refused_as_unavailable_is_repeated_until_there_is_a_leader) /* C2 */
     lockstep_client_close(client);
 }
 
-TEST(proposal_ends_not_appended_when_the_deadline_comes_first) /* C1, C4 */
+TEST(proposal_ends_not_appended_when_the_deadline_comes_first) /* C1 */
 {
     struct lockstep_client *client = client_of_node(0); /* any other node would answer "not the leader" */
     uint64_t begin_ms = clock_now_ms();
@@ -321,7 +321,7 @@ TEST(follower_forwards_when_the_leader_it_names_cannot_be_reached)
     lockstep_client_close(client);
 }
 
-TEST(client_leaves_a_forwarding_follower_once_the_leader_can_be_reached) /* C12 */
+TEST(client_leaves_a_forwarding_follower_once_the_leader_can_be_reached)
 {
     tell("hint 127.0.0.1:1");
     struct lockstep_client *client = client_of_node(1);
@@ -382,7 +382,7 @@ TEST(addresses_that_nobody_uses_make_space_for_those_that_are_learnt) /* C2 */
     lockstep_client_close(client);
 }
 
-TEST(a_node_that_goes_away_is_named_while_its_last_calls_run) /* C4 */
+TEST(a_node_that_goes_away_is_named_while_its_last_calls_run)
 {
     struct lockstep_client *client = client_of_node(0);
     struct count count = {0};
@@ -410,7 +410,7 @@ static int listen_on(int *ret_fd)
     return ntohs(address.sin_port);
 }
 
-TEST(refused_connections_are_named_one_by_one_in_under_a_second) /* C4 */
+TEST(refused_connections_are_named_one_by_one_in_under_a_second)
 {
     struct lockstep_client *client = client_of("127.0.0.1:1,127.0.0.1:2");
     uint64_t begin_ms = clock_now_ms();
@@ -443,7 +443,7 @@ static bool only_the_first_endpoint_owes_a_greeting(const struct lockstep_client
            (client->endpoint_count == 1 || client->endpoints[1].state == ENDPOINT_IDLE);
 }
 
-TEST(deaf_server_is_named_in_about_a_second_and_got_no_command) /* C1, C4 */
+TEST(deaf_server_is_named_in_about_a_second_and_got_no_command) /* C1 */
 {
     int fd;
     char endpoint[32];
@@ -461,7 +461,7 @@ TEST(deaf_server_is_named_in_about_a_second_and_got_no_command) /* C1, C4 */
     close(fd);
 }
 
-TEST(a_late_greeting_gives_the_next_greeting_more_time) /* C4 */
+TEST(a_late_greeting_gives_the_next_greeting_more_time)
 {
     int fd;
     char endpoint[32];
@@ -479,7 +479,7 @@ TEST(a_late_greeting_gives_the_next_greeting_more_time) /* C4 */
     close(fd);
 }
 
-TEST(a_stall_of_the_client_is_not_blamed_on_the_node) /* C4 */
+TEST(a_stall_of_the_client_is_not_blamed_on_the_node)
 {
     int fd;
     char endpoint[32];
@@ -496,7 +496,7 @@ TEST(a_stall_of_the_client_is_not_blamed_on_the_node) /* C4 */
     close(fd);
 }
 
-TEST(a_long_deadline_gives_a_dial_more_time) /* C4 */
+TEST(a_long_deadline_gives_a_dial_more_time)
 {
     static const uint32_t deadline_and_dial_ms[][2] = {{0, 900}, {100, 900}, {60000, 5000}, {3600000, 10000}};
     for (size_t i = 0; i < sizeof deadline_and_dial_ms / sizeof deadline_and_dial_ms[0]; i++) {
@@ -508,7 +508,7 @@ TEST(a_long_deadline_gives_a_dial_more_time) /* C4 */
     }
 }
 
-TEST(server_of_another_protocol_is_named_and_got_no_command) /* C1, C4 */
+TEST(server_of_another_protocol_is_named_and_got_no_command) /* C1 */
 {
     int fd;
     char endpoint[32];

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_client_sessions.c - tests the client's sessions against fake_cluster.py, which has a window of 8. A command of
- * unknown fate is sent again with the same seq and applied once (M1). C2, C3 and C5 are client.h's rules. */
+ * unknown fate is sent again with the same seq and applied once (E10). C2, C3 and C5 are client.h's rules. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -366,7 +366,7 @@ static void window_ended(void *context, const struct lockstep_result *result)
     t->ended++;
 }
 
-TEST(no_more_commands_run_than_the_window_holds) /* M1: seq s only when all at or below s - W are answered */
+TEST(no_more_commands_run_than_the_window_holds) /* E10: seq s only when all at or below s - W are answered */
 {
     struct window_test t = {0};
     struct lockstep_proposal proposal = {.command = "echo w", .command_bytes = 6};
@@ -540,7 +540,7 @@ static void stay_silent(void)
     }
 }
 
-TEST(calls_and_streams_leave_a_silent_leader_as_soon_as_another_node_leads) /* C8 */
+TEST(calls_and_streams_leave_a_silent_leader_as_soon_as_another_node_leads)
 {
     struct stream_test t;
     int error;
@@ -559,7 +559,7 @@ TEST(calls_and_streams_leave_a_silent_leader_as_soon_as_another_node_leads) /* C
     tell("leader 0");
 }
 
-TEST(a_slow_leader_is_not_left_and_the_others_are_seldom_asked) /* C8 */
+TEST(a_slow_leader_is_not_left_and_the_others_are_seldom_asked)
 {
     static int error;
     int before = seen("Locate");
@@ -580,7 +580,7 @@ static void pass_with_pings(unsigned total_ms, unsigned step_ms)
     }
 }
 
-TEST(slow_calls_and_streams_stay_at_a_node_for_as_long_as_it_is_serving) /* C11 */
+TEST(slow_calls_and_streams_stay_at_a_node_for_as_long_as_it_is_serving)
 {
     static struct stream_test t;
     static int error;
@@ -603,7 +603,7 @@ TEST(slow_calls_and_streams_stay_at_a_node_for_as_long_as_it_is_serving) /* C11 
     lockstep_stream_close(t.stream);
 }
 
-TEST(a_slow_leader_with_two_addresses_gets_one_more_copy_at_most) /* C8 */
+TEST(a_slow_leader_with_two_addresses_gets_one_more_copy_at_most)
 {
     static int error;
     tell("hint 127.1:%d", fake.ports[0]);
@@ -613,7 +613,7 @@ TEST(a_slow_leader_with_two_addresses_gets_one_more_copy_at_most) /* C8 */
     ck_assert_int_le(client->heap[0]->attempts, 2);
 }
 
-TEST(a_command_without_a_session_is_not_sent_to_the_new_leader) /* C2, C8 */
+TEST(a_command_without_a_session_is_not_sent_to_the_new_leader) /* C2 */
 {
     static int error;
     lockstep_client_close(client);
@@ -642,7 +642,7 @@ TEST(a_stream_whose_session_ended_says_so_and_goes_on_in_another) /* C5 */
     lockstep_stream_close(t.stream);
 }
 
-TEST(a_stream_that_is_refused_a_session_says_so_and_goes_on_when_it_gets_one) /* C4 */
+TEST(a_stream_that_is_refused_a_session_says_so_and_goes_on_when_it_gets_one)
 {
     struct stream_test t;
     tell("sessions -1");
@@ -683,7 +683,7 @@ TEST(a_stream_keeps_to_its_sessions_window)
     lockstep_stream_close(t.stream);
 }
 
-TEST(requests_that_break_the_machine_are_not_repeated_and_free_the_window) /* X7, X8 */
+TEST(requests_that_break_the_machine_are_not_repeated_and_free_the_window) /* X7 */
 {
     struct lockstep_result result = propose(client, "skipped", 0);
     ck_assert_int_eq(result.error, LOCKSTEP_ESKIPPED);

@@ -69,7 +69,7 @@ TEST(resolver_that_hangs_holds_up_neither_poll_nor_deadline)
     answer_lookup();
 }
 
-TEST(name_that_is_not_resolved_in_time_is_named_and_asked_for_once) /* C4 */
+TEST(name_that_is_not_resolved_in_time_is_named_and_asked_for_once)
 {
     struct lockstep_client *client = client_of("node.hangs:1,127.0.0.1:1");
     for (int i = 0; i < 2; i++) {
@@ -94,7 +94,7 @@ TEST(answer_that_comes_after_its_dial_serves_the_next)
     lockstep_client_close(client);
 }
 
-TEST(unknown_name_is_named) /* C4 */
+TEST(unknown_name_is_named)
 {
     struct lockstep_client *client = client_of("node.invalid:7401");
     struct lockstep_result result;

@@ -198,7 +198,7 @@ TEST(unlinked_file_is_gone)
     ck_assert_int_eq(disk->open(disk->context, path_of("f"), 0, &again), LOCKSTEP_ENOTFOUND);
 }
 
-TEST(lock_is_held_until_close) /* I3 */
+TEST(lock_is_held_until_close) /* J14 */
 {
     struct disk_file *second = NULL;
     ck_assert_int_eq(disk->open(disk->context, path_of("lock"), DISK_CREATE | DISK_LOCK, &file), 0);

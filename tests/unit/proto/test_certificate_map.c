@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_certificate_map.c - TL7, K5: whom a certificate names. The certificates have only names, and no signature. */
+/* test_certificate_map.c - TL7, C17: whom a certificate names. The certificates have only names, and no signature. */
 #include <string.h>
 
 #include "proto/tls/internal.h"
@@ -126,7 +126,7 @@ TEST(a_client_checks_the_host_or_a_uri)
     ck_assert(!x509_has_uri(x509, "spiffe://corp/n2,spiffe://corp/n,spiffe://corp/n11,"));
 }
 
-TEST(the_warning_scales_with_the_lifetime) /* F9 */
+TEST(the_warning_scales_with_the_lifetime)
 {
     ck_assert_int_eq(certificate_warn_s(0, 3600), 3000);
     ck_assert_int_eq(certificate_warn_s(0, 365 * CERTIFICATE_DAY_S), 351 * CERTIFICATE_DAY_S);

@@ -26,7 +26,7 @@ TEST(each_kind_from_ask_on_has_a_method_with_a_path_of_its_own)
     ck_assert_ptr_null(pb_method_of(UINT32_MAX));
 }
 
-TEST(only_the_commands_of_clients_and_workers_need_no_further_permission) /* Y31, MS8 */
+TEST(only_the_commands_of_clients_and_workers_need_no_further_permission) /* MS8 */
 {
     FOR_EACH_METHOD(kind)
     {
@@ -42,7 +42,7 @@ TEST(only_the_commands_of_clients_and_workers_need_no_further_permission) /* Y31
     }
 }
 
-TEST(a_request_names_its_target_in_its_first_fields) /* Y29 */
+TEST(a_request_names_its_target_in_its_first_fields) /* F18 */
 {
     static const char *const first[] = {
         [TARGET_ADDRESS] = "address", [TARGET_TYPE] = "type", [TARGET_QUEUE] = "queue", [TARGET_JOB] = "queue"};
@@ -63,7 +63,7 @@ TEST(a_request_names_its_target_in_its_first_fields) /* Y29 */
     expect_target(target_of_request(KIND_GET_MAP, slice_of("")), TARGET_NOTHING, "", BUCKET_NONE);
 }
 
-TEST(a_request_without_one_clear_name_is_about_the_whole_state) /* Y29 */
+TEST(a_request_without_one_clear_name_is_about_the_whole_state) /* F18 */
 {
     expect_target(target_of_request(KIND_LIST, slice_of("")), TARGET_STATE, "", BUCKET_NONE);
     expect_target(target_of_request(KIND_FINISH, slice_of("\22\0101-100-53")), TARGET_STATE, "", 53);
@@ -74,7 +74,7 @@ TEST(a_request_without_one_clear_name_is_about_the_whole_state) /* Y29 */
     expect_target(target_of_request(255, slice_of("\n\3a/1")), TARGET_STATE, "", BUCKET_NONE);
 }
 
-TEST(events_are_limited_to_a_type_or_a_queue_only_by_its_whole_name) /* Y29 */
+TEST(events_are_limited_to_a_type_or_a_queue_only_by_its_whole_name) /* F18 */
 {
     expect_target(target_of_events(slice_of("order/"), false), TARGET_TYPE, "order", BUCKET_NONE);
     expect_target(target_of_events(slice_of("order/42"), true), TARGET_TYPE, "order", BUCKET_NONE);

@@ -186,7 +186,7 @@ TEST(a_message_that_ends_within_a_field_is_refused)
 
 /* --- single cases --- */
 
-TEST(a_field_that_comes_twice_is_refused_unless_it_is_a_list) /* Y29 */
+TEST(a_field_that_comes_twice_is_refused_unless_it_is_a_list) /* F18 */
 {
     struct pb_ask_request ask;
     struct pb_take_request take;

@@ -61,7 +61,7 @@ TEST(a_learner_of_high_priority_delays_nobody)
     cores_close(c);
 }
 
-TEST(the_preferred_successor_is_never_spared) /* S9 */
+TEST(the_preferred_successor_is_never_spared)
 {
     open_started(3, 9, 5);
     cores_elect(c, 1);

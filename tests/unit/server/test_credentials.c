@@ -193,7 +193,7 @@ TEST_LOOP(an_open_connection_loses_its_name_with_the_mapping, 0, 2) /* TL7 */
     tls_context_close(client);
 }
 
-TEST(a_refused_reload_is_told_until_it_is_mended) /* TL4 */
+TEST(a_refused_reload_is_told_until_it_is_mended)
 {
     ck_assert(starts(SECURED OPS_IS("'CN:ops'")));
     ck_assert(reload_is_refused(SECURED "[acess]\n", "previous permissions"));
@@ -242,7 +242,7 @@ static unsigned differences_from(const struct setting_digests *before, const cha
 
 #define ROWS_AB "[access]\na = ['read', 'write']\nb = ['read']\n"
 
-TEST(digests_follow_the_meaning_of_the_files) /* O10 */
+TEST(digests_follow_the_meaning_of_the_files)
 {
     static const struct {
         const char *text;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_keys.c - idempotency keys, through the sessions that own them (SV11). */
+/* test_keys.c - idempotency keys, through the sessions that own them (E11). */
 #include "statemachine/runner/sessions.h"
 
 #include "tests/support/unit.h"

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_mailbox.c - records arrive once, whole and in order; a full mailbox refuses; a producer is woken; garbage is noticed (B1 to B3). */
+/* test_mailbox.c - records arrive once, whole and in order; a full mailbox refuses; a producer is woken; garbage is noticed (H13). */
 #include "statemachine/runner/mailbox.h"
 
 #include "tests/support/unit.h"
@@ -155,7 +155,7 @@ TEST(a_producer_leaves_the_warm_bytes_only_while_the_consumer_lags)
     }
 }
 
-TEST(an_impossible_length_or_tail_breaks_the_mailbox_for_good) /* B3 */
+TEST(an_impossible_length_or_tail_breaks_the_mailbox_for_good) /* H13 */
 {
     static const struct {
         uint64_t header, tail; /* the consumer is at 128 of 256 bytes */

@@ -236,7 +236,7 @@ static uint64_t due_ns(void)
     return table.due_ns(machine.machine);
 }
 
-/* --- MS1 to MS3: calls --- */
+/* --- MS1, MS2: calls --- */
 
 TEST(keys_are_ordered_as_by_memcmp_and_the_shorter_key_comes_first)
 {
@@ -500,7 +500,7 @@ TEST(a_tick_is_bounded_and_the_next_comes_at_once)
     ck_assert_uint_eq(event_count, 5000);
 }
 
-TEST(a_timer_that_returns_pending_is_undone_and_fires_again_later) /* DK19 */
+TEST(a_timer_that_returns_pending_is_undone_and_fires_again_later) /* BG6 */
 {
     says("put k v, get k, timer A 2000", 0, "");
     tick_at(4000, "delete k, reject 1009 no index yet");
@@ -537,7 +537,7 @@ TEST(a_refused_timer_is_a_dead_letter_that_can_be_sent_again_or_dropped)
     says("usage", 0, "0 of 1");
 }
 
-TEST(a_timer_that_breaks_the_machine_costs_two_skipped_ticks_and_no_other_timer) /* Y12 */
+TEST(a_timer_that_breaks_the_machine_costs_two_skipped_ticks_and_no_other_timer) /* BG1 */
 {
     says("timer a 2000, timer B 3000, timer c 4000", 0, "");
     machine.time_ns = 5000;
@@ -555,7 +555,7 @@ TEST(a_timer_that_breaks_the_machine_costs_two_skipped_ticks_and_no_other_timer)
     ck_assert_str_eq(events, "");
 }
 
-TEST(a_rewind_brings_timers_and_leases_back_from_the_wrong_future) /* Y28 */
+TEST(a_rewind_brings_timers_and_leases_back_from_the_wrong_future) /* BG3 */
 {
     machine.time_ns = LOCKSTEP_HOURS(1000);
     says("timer a 3600000000000100, job q x", 0, "1-3600000000-0 ");
@@ -568,7 +568,7 @@ TEST(a_rewind_brings_timers_and_leases_back_from_the_wrong_future) /* Y28 */
 }
 
 /* The second run has another rewind during the pass of the first. */
-TEST_LOOP(a_large_rewind_takes_steps_and_spares_the_timers_that_are_set_meanwhile, 0, 2) /* Y42 */
+TEST_LOOP(a_large_rewind_takes_steps_and_spares_the_timers_that_are_set_meanwhile, 0, 2)
 {
     enum { MANY = 10000 };
     machine.time_ns = 100000;
@@ -753,7 +753,7 @@ static bool passes_dry_run(const struct lockstep_managed *definition)
     return rc == 0;
 }
 
-TEST(a_dry_run_rejects_an_unknown_timer_unless_convert_cancels_it) /* MS15 */
+TEST(a_dry_run_rejects_an_unknown_timer_unless_convert_cancels_it)
 {
     says("timer known 5000", 0, "");
     ck_assert(passes_dry_run(selective()));
@@ -765,7 +765,7 @@ TEST(a_dry_run_rejects_an_unknown_timer_unless_convert_cancels_it) /* MS15 */
     ck_assert(passes_dry_run(selective()));
 }
 
-TEST(a_dry_run_rejects_a_version_that_would_lose_an_answer) /* MS15 */
+TEST(a_dry_run_rejects_a_version_that_would_lose_an_answer)
 {
     says("job known one", 0, "1-0-0 ");
     ck_assert(passes_dry_run(selective()));
@@ -775,7 +775,7 @@ TEST(a_dry_run_rejects_a_version_that_would_lose_an_answer) /* MS15 */
     ck_assert(!passes_dry_run(selective()));
 }
 
-TEST(a_job_whose_answer_nobody_awaits_needs_only_its_queue) /* MS15 */
+TEST(a_job_whose_answer_nobody_awaits_needs_only_its_queue)
 {
     ck_assert_int_eq(restart(&least, "2"), 0);
     says("job mail one, job mail two", 0, "1-0-0 2-0-0 ");
@@ -790,7 +790,7 @@ TEST(a_job_whose_answer_nobody_awaits_needs_only_its_queue) /* MS15 */
     ck_assert_str_eq(finish("2-0-0", slice_of("data")), NO_HANDLER_FOR_ANSWER);
 }
 
-TEST(an_answer_that_does_not_matter_leaves_no_dead_letter_after_a_forced_rollback) /* MS15 */
+TEST(an_answer_that_does_not_matter_leaves_no_dead_letter_after_a_forced_rollback)
 {
     ck_assert_int_eq(restart(selective(), "1"), 0);
     says("job mail one, job known two", 0, "1-0-0 2-0-0 ");
@@ -834,7 +834,7 @@ TEST(a_lack_of_memory_at_any_step_of_a_tick_is_a_fault_and_leaks_nothing)
     }
 }
 
-/* --- MS6: the quota --- */
+/* --- the quota --- */
 
 TEST(the_quota_refuses_a_command_that_ends_above_it)
 {
@@ -868,7 +868,7 @@ static void says_and_tidies(const char *script)
     map_release_memory(machine.map);
 }
 
-TEST(memory_goes_back_when_the_map_has_shrunk) /* MS12 */
+TEST(memory_goes_back_when_the_map_has_shrunk)
 {
     trims = 0;
     says_and_tidies("fill 20 *1000000");
@@ -892,7 +892,7 @@ static unsigned unsorted_free_chunks(void)
     return count;
 }
 
-TEST(deletes_pile_up_no_work_for_the_return_of_memory) /* MS12 */
+TEST(deletes_pile_up_no_work_for_the_return_of_memory)
 {
     says_and_tidies("fill 60000 *200");
     for (unsigned i = 0; i < 60000; i += 2) {
@@ -971,7 +971,7 @@ TEST(the_quota_is_in_the_hash_and_in_the_snapshot)
     ck_assert_int_eq(direct_say(&machine, "put a 1"), 1007);
 }
 
-/* --- MS4, MS5, MS7: hash, snapshots and upgrades --- */
+/* --- MS5: hash, snapshots and upgrades --- */
 
 #define ZEROS "\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0"
 static const uint8_t pinned[] =
@@ -1196,7 +1196,7 @@ TEST(a_value_that_grows_a_little_fits_into_the_memory_that_it_has_left)
     ck_assert_int_lt(heap_bytes - empty_bytes, state_bytes + 10000);
 }
 
-TEST(changes_count_as_progress_in_proportion_to_the_map) /* MS11 */
+TEST(changes_count_as_progress_in_proportion_to_the_map)
 {
     says("fill 10 x", 0, "");
     machine.progress = 0;

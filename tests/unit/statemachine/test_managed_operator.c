@@ -74,7 +74,7 @@ static struct application_totals figures_now(void)
     return figures.totals;
 }
 
-TEST(usage_counts_keys_and_values_and_limits_sets_the_quota) /* MS6, MS8 */
+TEST(usage_counts_keys_and_values_and_limits_sets_the_quota) /* MS8 */
 {
     direct_say(&machine, "ab 10");
     expect_usage(76, 2147483648, 1);
@@ -162,7 +162,7 @@ TEST(malformed_requests_are_refused_and_change_nothing)
     expect_usage(0, 2147483648, 0);
 }
 
-TEST(margin_is_a_hundredth_an_average_pair_or_the_refused_growth) /* MS10 */
+TEST(margin_is_a_hundredth_an_average_pair_or_the_refused_growth)
 {
     direct_operate(&machine, ".limits {\"quota\":10000}");
     direct_say(&machine, "a 5");

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_managed_tables.c - the tables that a managed state machine describes (MS20). */
+/* test_managed_tables.c - the tables that a managed state machine describes. */
 #include "tests/support/direct.h"
 #include "tests/support/unit.h"
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_plugin.c - plugins are found, loaded and checked; every refusal names the file and the reason (M7).
+/* test_plugin.c - plugins are found, loaded and checked; every refusal names the file and the reason.
  * Argument: the folder of the fixtures. */
 #include "statemachine/runner/plugin.h"
 
@@ -197,7 +197,7 @@ TEST(each_load_has_static_variables_of_its_own)
     ck_assert_ptr_ne(variables[0], variables[1]);
 }
 
-TEST(a_plugin_may_need_a_library_besides_those_of_c) /* SV15 */
+TEST(a_plugin_may_need_a_library_besides_those_of_c)
 {
     struct plugin plugin;
     ck_assert_int_eq(load_plugin(fixture("foreign"), NULL, &plugin, why, sizeof why), 0);

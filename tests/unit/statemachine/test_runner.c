@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_runner.c - the runner on one thread: applying, answering, hashing and stopping (M2, M6, H1 to H7). */
+/* test_runner.c - the runner on one thread: applying, answering, hashing and stopping (H10, H11, H1 to H7). */
 #include "base/text.h"
 #include "tests/support/unit.h"
 #include "proto/api/pb.h"
@@ -385,7 +385,7 @@ TEST(a_follower_applies_though_nobody_takes_answers)
     rig_close(&rig);
 }
 
-TEST(nothing_is_allocated_after_open) /* H5 */
+TEST(nothing_is_allocated_after_open)
 {
     rig_open(&rig);
     for (unsigned i = 0; i < 600; i++) entry(&rig, "ea", "rb");
@@ -419,7 +419,7 @@ TEST(a_long_run_wakes_the_loop_before_its_end)
 
 /* --- queries --- */
 
-TEST(a_query_tells_the_position_of_the_last_command) /* SV16 */
+TEST(a_query_tells_the_position_of_the_last_command)
 {
     struct runner_answer answer;
     start_world();
@@ -649,7 +649,7 @@ TEST(an_apply_that_fails_before_it_takes_a_command_names_the_first)
     rig_close(&rig);
 }
 
-TEST(a_failure_after_the_batch_is_blamed_exactly_once_the_batch_is_suspected) /* X3 */
+TEST(a_failure_after_the_batch_is_blamed_exactly_once_the_batch_is_suspected)
 {
     start_world();
     entry(&rig, "ea");
@@ -680,7 +680,7 @@ TEST(a_failure_after_the_batch_is_blamed_exactly_once_the_batch_is_suspected) /*
     rig_close(&rig);
 }
 
-TEST(each_suspect_has_a_batch_of_its_own) /* X3 */
+TEST(each_suspect_has_a_batch_of_its_own)
 {
     static const log_position batch_ends[] = {2, 3, 4, 5, 7};
     rig_open(&rig);
@@ -726,7 +726,7 @@ TEST(session_limits_out_of_range_are_refused_before_the_machine_is_opened)
     rig_close(&rig);
 }
 
-TEST(the_machine_gets_the_constants_of_its_cluster) /* M10 */
+TEST(the_machine_gets_the_constants_of_its_cluster) /* H12 */
 {
     rig_open(&rig);
     rig.setup.constants = (struct machine_constants){5 << 20, {1, [LOCKSTEP_SECRET_BYTES - 1] = 2}};
@@ -869,7 +869,7 @@ TEST(a_replica_that_never_rests_shows_multiples_of_1024)
     rig_close(&rig);
 }
 
-TEST(the_first_entry_of_a_second_is_a_checkpoint_also_within_a_backlog) /* H3 */
+TEST(the_first_entry_of_a_second_is_a_checkpoint_also_within_a_backlog)
 {
     start_world();
     for (uint64_t i = 1; i <= 6; i++) {
@@ -884,7 +884,7 @@ TEST(the_first_entry_of_a_second_is_a_checkpoint_also_within_a_backlog) /* H3 */
     rig_close(&rig);
 }
 
-TEST(a_machine_whose_hash_is_switched_off_has_none) /* X8 */
+TEST(a_machine_whose_hash_is_switched_off_has_none)
 {
     rig_open(&rig);
     rig.setup.without_hash = true;
@@ -904,7 +904,7 @@ static uint64_t due_by_count(void *machine)
     return 100 + ((struct probe *)machine)->applied;
 }
 
-TEST(only_a_machine_with_due_ns_gets_ticks_and_its_due_time_is_published) /* M9 */
+TEST(only_a_machine_with_due_ns_gets_ticks_and_its_due_time_is_published)
 {
     for (unsigned has_timers = 0; has_timers < 2; has_timers++) {
         rig_open(&rig);
@@ -1043,7 +1043,7 @@ static const uint8_t *log_at_index(void *context, uint64_t index)
     return rig.entries[index];
 }
 
-TEST(mapped_entry_is_read_in_place_until_the_node_has_copied_it) /* J9 */
+TEST(mapped_entry_is_read_in_place_until_the_node_has_copied_it)
 {
     enum { PAYLOAD_OFFSET = ENTRY_HEADER_BYTES + COMMAND_HEADER_BYTES };
     rig_open(&rig);

@@ -70,7 +70,7 @@ static struct step_chunk next_chunk(void)
     return chunk;
 }
 
-TEST(wrong_table_is_refused_with_the_name_of_its_method) /* SV1 */
+TEST(wrong_table_is_refused_with_the_name_of_its_method)
 {
     static const struct {
         const char *path, *http_paths, *why;
@@ -119,14 +119,14 @@ TEST(advice_is_found_by_a_prefix_and_a_table_without_that_member_is_refused)
     ck_assert_ptr_nonnull(strstr(why, "build it again"));
 }
 
-TEST(a_path_of_an_http_rule_has_the_verb_of_that_rule) /* SV20 */
+TEST(a_path_of_an_http_rule_has_the_verb_of_that_rule)
 {
     const struct service_method method = {.http_rule = lockstep_text("\x2a\x05/v1/a\x3a\x01*")};
     ck_assert_int_eq((int)service_rule_verb(&method, lockstep_text("/v1/a")), VERB_DELETE);
     ck_assert_int_eq((int)service_rule_verb(&method, lockstep_text("/v1/b")), VERB_ANY);
 }
 
-TEST(only_a_command_of_the_applying_version_is_applied) /* SV2 */
+TEST(only_a_command_of_the_applying_version_is_applied)
 {
     static const char *const paths[] = {COUNTER "Unserved", COUNTER "Get", "/add", "", COUNTER "Add"};
     for (size_t i = 0; i < 5; i++) {
@@ -148,7 +148,7 @@ static void expect_counts(unsigned number, enum profile_kind kind, const char *p
     for (unsigned i = 0; i < PROFILE_OUTCOMES; i++) ck_assert_uint_eq(row->calls[i], calls[i]);
 }
 
-TEST(methods_are_counted_by_path_and_a_client_cannot_invent_one) /* O13 */
+TEST(methods_are_counted_by_path_and_a_client_cannot_invent_one)
 {
     static const char *const paths[] = {COUNTER "Add", COUNTER "Invented", COUNTER "Add"};
     for (size_t i = 0; i < sizeof paths / sizeof *paths; i++) {
@@ -170,7 +170,7 @@ TEST(methods_are_counted_by_path_and_a_client_cannot_invent_one) /* O13 */
     ck_assert_uint_eq(rig.channel.profile->count, PROFILE_FIXED_ROWS + 2);
 }
 
-TEST(cursor_of_another_cluster_id_is_refused) /* SV8 */
+TEST(cursor_of_another_cluster_id_is_refused) /* H14 */
 {
     commit_call(COUNTER "Add");
     rig_run(&rig);
@@ -178,7 +178,7 @@ TEST(cursor_of_another_cluster_id_is_refused) /* SV8 */
     ask_step(COUNTER "Follow", "", 1, 0);
     const struct step_chunk first = next_chunk();
     ck_assert(first.next == STEP_NEXT_AFTER_EVENT && first.position == 1);
-    ck_assert(first.text.count == 1 && prefix_filter_passes(first.filter, lockstep_text("total"))); /* SV7 */
+    ck_assert(first.text.count == 1 && prefix_filter_passes(first.filter, lockstep_text("total"))); /* wakes it */
     ck_assert(!prefix_filter_passes(first.filter, lockstep_text("tip")));
     ask_step(COUNTER "Follow", "", 1, first.origin);
     ck_assert_int_eq(next_chunk().status, 0);
@@ -188,7 +188,7 @@ TEST(cursor_of_another_cluster_id_is_refused) /* SV8 */
     ck_assert_int_eq(next_chunk().status, LOCKSTEP_GRPC_UNAVAILABLE);
 }
 
-TEST(commands_run_between_the_chunks_of_a_response) /* SV9 */
+TEST(commands_run_between_the_chunks_of_a_response) /* H15 */
 {
     ask_step(COUNTER "Get", "large", STEP_CHUNK_BYTES_MAX, 0);
     ask_step(COUNTER "Get", "", 0, 0);
@@ -202,7 +202,7 @@ TEST(commands_run_between_the_chunks_of_a_response) /* SV9 */
     ck_assert_mem_eq(next_chunk().responses.at, "\0\0\0\0\2\x10\x01", 7);
 }
 
-TEST(other_steps_overtake_a_large_step_unless_they_are_large_too) /* SV21 */
+TEST(other_steps_overtake_a_large_step_unless_they_are_large_too)
 {
     ask_step(COUNTER "Follow", "huge", 0, 0);
     ask_step(COUNTER "Get", "large", STEP_LARGE_BYTES, 0);
@@ -227,7 +227,7 @@ TEST(other_steps_overtake_a_large_step_unless_they_are_large_too) /* SV21 */
     ck_assert(chunk.text.count == 1 && *(const char *)chunk.text.at == 't');
 }
 
-TEST(commands_run_between_slow_queries) /* H8 */
+TEST(commands_run_between_slow_queries)
 {
     finish();
     rig_open(&rig);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_runner_profile.c - O13: a runner counts and times calls by method. */
+/* test_runner_profile.c - a runner counts and times calls by method. */
 #include <stdio.h>
 
 #include "tests/support/unit.h"

@@ -373,7 +373,7 @@ static void ask_step(uint64_t tag, const char *request)
     buffer_close(&query);
 }
 
-TEST(a_reader_has_a_large_response_of_its_own_while_another_step_is_pending) /* SV9, SV21 */
+TEST(a_reader_has_a_large_response_of_its_own_while_another_step_is_pending) /* H15 */
 {
     /* Hold the reader back until the first chunk of the second step has been sent. */
     ask_step(1, "long");

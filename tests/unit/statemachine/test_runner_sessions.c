@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_runner_sessions.c - sessions in the runner: which commands reach the machine, and the answers (M1, X7). */
+/* test_runner_sessions.c - sessions in the runner: which commands reach the machine, and the answers (E10, X7). */
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
 
@@ -59,7 +59,7 @@ static void expect_open(log_position position, uint64_t id)
     ck_assert_mem_eq(answer.reply.body, &id, sizeof id);
 }
 
-TEST(a_command_with_a_key_reaches_the_machine_once) /* SV11 */
+TEST(a_command_with_a_key_reaches_the_machine_once) /* E11 */
 {
     const struct key_id key = key_id_of("", "7f3a", 4);
     start();
@@ -277,7 +277,7 @@ static struct lockstep_hash reply_hash_of(uint64_t second_seq, uint64_t third_se
     return hash;
 }
 
-TEST(the_reply_hash_covers_the_table) /* M6 */
+TEST(the_reply_hash_covers_the_table) /* H11 */
 {
     struct lockstep_hash hash = reply_hash_of(2, 3), same = reply_hash_of(2, 3), other = reply_hash_of(3, 2);
     ck_assert_uint_eq(hash.low, same.low);
@@ -377,7 +377,7 @@ static void start_switches(void)
     rig.channel.board->answer_from = 1;
 }
 
-TEST(a_repeated_message_to_an_entity_gets_the_first_answer_even_if_it_is_skipped) /* Y34, X7 */
+TEST(a_repeated_message_to_an_entity_gets_the_first_answer_even_if_it_is_skipped) /* X7 */
 {
     const struct key_id applied = key_id_of("", "a", 1), skipped = key_id_of("", "b", 1);
     start_switches();
@@ -396,7 +396,7 @@ TEST(a_repeated_message_to_an_entity_gets_the_first_answer_even_if_it_is_skipped
     rig_close(&rig);
 }
 
-TEST(a_skipped_message_is_called_skipped_even_if_the_table_of_keys_is_full) /* Y34, X7 */
+TEST(a_skipped_message_is_called_skipped_even_if_the_table_of_keys_is_full) /* X7 */
 {
     start_switches();
     for (log_position position = 1; position <= rig.setup.sessions.keys_max + 1; position++) {
@@ -416,7 +416,7 @@ static void put_quota(uint64_t bytes)
     put(KIND_SET_LIMITS, 0, 0, request);
 }
 
-TEST(a_late_copy_of_a_message_that_the_quota_has_refused_is_not_applied) /* Y34 */
+TEST(a_late_copy_of_a_message_that_the_quota_has_refused_is_not_applied)
 {
     const struct key_id key = key_id_of("", "a", 1);
     const int32_t codes[] = {0, 0, LOCKSTEP_OVER_QUOTA, 0, LOCKSTEP_OVER_QUOTA};

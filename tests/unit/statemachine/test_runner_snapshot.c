@@ -299,12 +299,12 @@ TEST(an_error_of_a_snapshot_call_ends_only_that_snapshot)
     ck_assert_uint_eq(take(&first), 3);
 }
 
-/* --- N6: a machine without snapshot_begin --- */
+/* --- a machine without snapshot_begin --- */
 
 static int kv_write_at_once(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
     ck_assert_ptr_null(snapshot);
-    ck_assert_int_eq(rig_status(&rig).call.kind, CALL_SNAPSHOT); /* X8: a crash here is no fault of a command */
+    ck_assert_int_eq(rig_status(&rig).call.kind, CALL_SNAPSHOT); /* a crash here is no fault of a command */
     ck_assert_int_eq(kv_machine().snapshot_begin(machine, &snapshot), 0);
     int rc = kv_machine().snapshot_write(machine, snapshot, writer);
     kv_machine().snapshot_end(machine, snapshot);
@@ -377,7 +377,7 @@ static int write_and_watch_the_board(void *machine, void *snapshot, struct locks
     return 0;
 }
 
-TEST(spooling_wakes_the_node_first_and_shows_progress_for_every_64_kib) /* X9 */
+TEST(spooling_wakes_the_node_first_and_shows_progress_for_every_64_kib)
 {
     start_spooling(write_and_watch_the_board);
     entry(&rig, "put a 1");
@@ -474,7 +474,7 @@ TEST(no_query_is_answered_before_the_state_is_restored) /* N3, T40, T48 */
     ck_assert(!rig_answer(&rig, &answer));
 }
 
-TEST(a_repeated_command_is_known_after_a_restore) /* M1, T59 */
+TEST(a_repeated_command_is_known_after_a_restore) /* E10, T59 */
 {
     start(0);
     session_begin();
@@ -581,7 +581,7 @@ TEST(corrupt_foreign_and_newer_snapshots_are_refused) /* N4 */
     expect_fault(&rig, CAUSE_STATE, LOCKSTEP_EFOREIGN);
 }
 
-/* --- from one version to the next (U3) --- */
+/* --- from one version to the next --- */
 
 /* Entry 1 opens a session. Entries 2 to 4 count to 9 in that session, at the positions 2 to 10. */
 static void count_to_nine(void)

@@ -239,7 +239,7 @@ TEST(a_full_memtable_stalls_commands_but_neither_queries_nor_the_flush)
     ck_assert_str_eq(ask("get key19"), "value19");
 }
 
-TEST(a_successor_gets_only_the_memtable_and_needs_the_same_sstables) /* DK13 */
+TEST(a_successor_gets_only_the_memtable_and_needs_the_same_sstables)
 {
     fill(20);
     flush();
@@ -504,7 +504,7 @@ TEST(a_write_into_an_sstable_crashes_that_command)
     ck_assert(WIFSIGNALED(status) && WTERMSIG(status) == SIGSEGV);
 }
 
-/* --- DK15: slow SSTables --- */
+/* --- slow SSTables --- */
 
 static uint64_t read_bytes, read_step_bytes;
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_runner_threads.c - node, machine and writer on real threads: answers and hashes, a machine that hangs (M4), and a
+/* test_runner_threads.c - node, machine and writer on real threads: answers and hashes, a machine that hangs, and a
  * snapshot that is larger than the mailboxes. A lost wake-up hangs a test until its time is over. Meant for TSan too. */
 #include "tests/support/kv_inside.h"
 #include "tests/support/unit.h"
@@ -192,7 +192,7 @@ static raft_index write_large_entry(const char *prefix)
     return entry_end(&rig, ENTRY_COMMANDS);
 }
 
-TEST(a_machine_that_hangs_shows_its_command_and_catches_up_behind_a_full_inbox) /* M4, X9, T60 */
+TEST(a_machine_that_hangs_shows_its_command_and_catches_up_behind_a_full_inbox) /* T60 */
 {
     rig_open(&rig);
     rig_start(&rig);
@@ -232,7 +232,7 @@ static void forward_state(const struct mailbox_record *record)
     rig_wake(&successor, RUNNER_MACHINE);
 }
 
-TEST(a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_another) /* U3 */
+TEST(a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_another)
 {
     rig_open(&rig);
     rig_open(&successor);
@@ -248,7 +248,7 @@ TEST(a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_another) 
     rig.channel.board->snapshot_wanted = STATE_FOR_DRY_RUN;
     struct threads old = start_machine(&rig), new = start_machine(&successor);
 
-    /* While the writer waits for the node, the machine is not blamed (X9) and applies further commands. */
+    /* While the writer waits for the node, the machine is not blamed and applies further commands. */
     while (rig.waits[RUNNER_WRITER] == 0) sched_yield();
     ck_assert_uint_eq(rig_status(&rig).writer_steps % 2, 0);
     rig_give(&rig, entry(&rig, "del key1", "put key18 changed"));

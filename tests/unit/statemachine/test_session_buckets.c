@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_session_buckets.c - M10: a client cannot choose ids or groups of seqs that share a bucket. No result shows the buckets. */
+/* test_session_buckets.c - H12: a client cannot choose ids or groups of seqs that share a bucket. No result shows the buckets. */
 #include "statemachine/runner/sessions.c" /* the private functions */
 #include "tests/support/unit.h"
 

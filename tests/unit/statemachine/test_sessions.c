@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_sessions.c - applied once, answered from the table; windows, expiry by log time, limits, the state as bytes
- * (M1, E1 to E6; Raft thesis 6.3). */
+ * (E10, E1 to E6; Raft thesis 6.3). */
 #include "statemachine/runner/sessions.h"
 
 #include "tests/support/unit.h"
@@ -83,7 +83,7 @@ TEST(a_command_that_comes_again_is_not_applied_and_gets_the_first_ones_answer) /
     ck_assert_uint_eq(answer.body_bytes, 0);
 }
 
-TEST(seqs_are_a_set_and_come_in_any_order) /* M1 */
+TEST(seqs_are_a_set_and_come_in_any_order) /* E10 */
 {
     ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
     const uint64_t order[] = {5, 2, 8, 1, 3};
@@ -95,7 +95,7 @@ TEST(seqs_are_a_set_and_come_in_any_order) /* M1 */
     ck_assert(apply(7, 4, 50, "x"));
 }
 
-TEST(below_the_window_nothing_is_known_and_everything_refused) /* M1: at or below highest - W */
+TEST(below_the_window_nothing_is_known_and_everything_refused) /* E10: at or below highest - W */
 {
     ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
     ck_assert(apply(7, 2, 20, "two"));
@@ -478,7 +478,7 @@ static void happen(struct random *random, log_position position)
     }
 }
 
-TEST(what_was_frozen_is_what_is_written_whatever_happens_meanwhile) /* M1, T44 */
+TEST(what_was_frozen_is_what_is_written_whatever_happens_meanwhile) /* E10, T44 */
 {
     struct random random;
     random_seed(&random, unit_seed(0xf702e4));
@@ -666,7 +666,7 @@ static uint8_t reply_byte(log_position position, uint64_t i)
     return (uint8_t)(position * 31 + i);
 }
 
-TEST(whatever_happens_the_table_says_what_a_model_says_that_forgets_nothing) /* M1 */
+TEST(whatever_happens_the_table_says_what_a_model_says_that_forgets_nothing) /* E10 */
 {
     struct random random;
     random_seed(&random, unit_seed(0x6d6f6465));

@@ -5,7 +5,7 @@
 #include "statemachine/runtime/tree.h"
 #include "tests/support/unit.h"
 
-TEST(the_hash_of_a_pair_is_the_same_with_any_instructions) /* MS4: replicas have different processors */
+TEST(the_hash_of_a_pair_is_the_same_with_any_instructions) /* replicas have different processors */
 {
     enum { VALUE_BYTES_MAX = 4096 };
     struct pair *pair = pair_allocate(1, VALUE_BYTES_MAX);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_ballast.c - the size of the real ballast (J12), on a file system whose free space the test decides. */
+/* test_ballast.c - the size of the real ballast, on a file system whose free space the test decides. */
 #include "storage/ballast.h"
 
 #include <errno.h>

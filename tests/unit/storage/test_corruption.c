@@ -175,7 +175,7 @@ TEST(one_corrupt_frame_loses_no_vote) /* J1 */
     ck_assert_uint_eq(store.recovered.last.index, 1);
 }
 
-TEST(two_corrupt_frames_in_a_row_are_refused) /* J1: I3 */
+TEST(two_corrupt_frames_in_a_row_are_refused) /* J1: J14 */
 {
     struct frame_header header;
     open_store();
@@ -235,7 +235,7 @@ TEST(first_page_of_the_journal_is_checked)
     open_store();
 }
 
-TEST(journal_of_another_directory_is_refused) /* I3 */
+TEST(journal_of_another_directory_is_refused) /* J14 */
 {
     open_store();
     store_close(&store);
@@ -265,7 +265,7 @@ static void flip_value(uint32_t table, uint64_t key, size_t at)
     value[at] ^= 0x10;
 }
 
-TEST(corrupt_state_record_is_refused) /* I3: corrupt hard state = wiped */
+TEST(corrupt_state_record_is_refused) /* J14: corrupt hard state = wiped */
 {
     size_t bytes = 0;
     open_store();

@@ -365,7 +365,7 @@ static void snapshot_without_space(void)
     run();
 }
 
-TEST(a_restart_makes_space_for_deletions_if_no_snapshot_fits) /* J13 */
+TEST(a_restart_makes_space_for_deletions_if_no_snapshot_fits)
 {
     small_disk_open();
     while (append(150000)) continue;
@@ -380,7 +380,7 @@ TEST(a_restart_makes_space_for_deletions_if_no_snapshot_fits) /* J13 */
     ck_assert_uint_le(log_file_bytes(), SMALL_DISK_BYTES / 5 * 3);
 }
 
-TEST(a_snapshot_during_the_replay_does_not_cancel_the_space_for_deletions) /* J13 */
+TEST(a_snapshot_during_the_replay_does_not_cancel_the_space_for_deletions)
 {
     small_disk_open();
     ck_assert(append(100));
@@ -393,7 +393,7 @@ TEST(a_snapshot_during_the_replay_does_not_cancel_the_space_for_deletions) /* J1
     ck_assert(append(150000) && !log_stalled());
 }
 
-TEST(a_restart_makes_space_for_deletions_although_other_programs_have_left_little) /* J13 */
+TEST(a_restart_makes_space_for_deletions_although_other_programs_have_left_little)
 {
     small_disk_open();
     while (append(150000)) continue;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_identity.c - a data directory has one bootstrap record and a lock; a foreign directory is refused (I1 to I3). */
+/* test_identity.c - a data directory has one bootstrap record and a lock; a foreign directory is refused (I2, J14). */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -142,7 +142,7 @@ TEST(bootstrap_is_pending_then_complete_and_survives) /* I2 */
     ck_assert_str_eq(identity.bootstrap.machine, "kv");
 }
 
-TEST(directory_in_use_is_refused) /* I3 */
+TEST(directory_in_use_is_refused) /* J14 */
 {
     ck_assert_int_eq(open_as("n1"), 0);
     struct identity_directory *second = NULL;
@@ -152,7 +152,7 @@ TEST(directory_in_use_is_refused) /* I3 */
     ck_assert_ptr_nonnull(strstr(why, "in use by another process"));
 }
 
-TEST(directory_of_another_node_is_refused) /* I3 */
+TEST(directory_of_another_node_is_refused) /* J14 */
 {
     ck_assert_int_eq(open_as("n1"), 0);
     identity_close(directory);
@@ -162,7 +162,7 @@ TEST(directory_of_another_node_is_refused) /* I3 */
     ck_assert_int_eq(open_as("n1"), 0); /* untouched */
 }
 
-TEST(one_corrupt_copy_is_made_good_and_two_are_refused_untouched) /* I3 */
+TEST(one_corrupt_copy_is_made_good_and_two_are_refused_untouched) /* J14 */
 {
     ck_assert_int_eq(open_as("n1"), 0);
     identity.state = IDENTITY_PENDING;
@@ -197,7 +197,7 @@ TEST(one_corrupt_copy_is_made_good_and_two_are_refused_untouched) /* I3 */
     ck_assert_ptr_nonnull(strstr(why, "member replace"));
 }
 
-TEST(wiped_identity_beside_a_log_is_refused) /* I3 */
+TEST(wiped_identity_beside_a_log_is_refused) /* J14 */
 {
     ck_assert_int_eq(open_as("n1"), 0);
     identity_close(directory);
@@ -211,7 +211,7 @@ TEST(wiped_identity_beside_a_log_is_refused) /* I3 */
     ck_assert_int_ne(access(file_path, F_OK), 0);
 }
 
-TEST(other_formats_are_refused_by_version_with_the_way_over) /* I3 */
+TEST(other_formats_are_refused_by_version_with_the_way_over) /* J14 */
 {
     static const struct {
         uint32_t format;

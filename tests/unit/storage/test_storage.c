@@ -489,7 +489,7 @@ TEST(journal_may_grow_between_starts)
     ck_assert_uint_eq(status.journal_bytes, 64 * 65536);
 }
 
-TEST(files_of_another_member_are_refused) /* I3 */
+TEST(files_of_another_member_are_refused) /* J14 */
 {
     open_store();
     append_durable(1, 1, 64);
@@ -510,7 +510,7 @@ static void move_file(const char *from, const char *to)
     ck_assert_int_eq(rename(from_path, to_path), 0);
 }
 
-TEST(lost_file_is_named_and_nothing_takes_its_place) /* I3: wiped */
+TEST(lost_file_is_named_and_nothing_takes_its_place) /* J14: wiped */
 {
     static const char *const files[] = {"data.mdb", "journal"};
     open_store();
@@ -530,7 +530,7 @@ TEST(lost_file_is_named_and_nothing_takes_its_place) /* I3: wiped */
     ck_assert_uint_eq(store.recovered.last.index, 2);
 }
 
-/* I3, J3: a first start writes `boot` before all others */
+/* J14, J3: a first start writes `boot` before all others */
 TEST(without_its_boot_counter_a_directory_is_new_or_lost)
 {
     static const char *const others[][2] = {{"data.mdb", "journal"}, {"journal", "data.mdb"}};
@@ -591,7 +591,7 @@ TEST(name_of_a_journals_own_folder_is_durable_before_anything_is_promised) /* J3
     ck_assert_int_eq(system(command), 0);
 }
 
-TEST(old_copy_of_one_file_beside_newer_ones_is_refused) /* I3: copied */
+TEST(old_copy_of_one_file_beside_newer_ones_is_refused) /* J14: copied */
 {
     open_store();
     append_durable(2, 1, 64);

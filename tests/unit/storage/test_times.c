@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_times.c - a start and an inspection refuse files from different times and journals of other directories. They
- * name the problem and write nothing (I3, J3). Uses the real disk and LMDB. */
+ * name the problem and write nothing (J14, J3). Uses the real disk and LMDB. */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>

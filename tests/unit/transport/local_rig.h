@@ -51,7 +51,7 @@ struct rig_node {
     bool listening, listen_refused;
     bool send_refused;      /* packets find no space */
     bool doorbells_refused; /* doorbells fail for lack of system memory */
-    bool spares_followers;  /* S9: a single follower makes a majority with this node */
+    bool spares_followers;  /* a single follower makes a majority with this node */
     unsigned packets;
     bool may_be_copy;
     unsigned listens, dials, ends, wakes, reports;

@@ -683,7 +683,7 @@ static void spare_second_follower(void)
     ck_assert_uint_eq(doorbells_at(2), 1);
 }
 
-TEST(a_spared_follower_is_rung_by_the_timer) /* S9 */
+TEST(a_spared_follower_is_rung_by_the_timer)
 {
     spare_second_follower();
     ck_assert_uint_eq(leader_flush_within_ns(), LOCAL_SPARE_NS - 500);
@@ -693,7 +693,7 @@ TEST(a_spared_follower_is_rung_by_the_timer) /* S9 */
     ck_assert_uint_eq(leader_flush_within_ns(), UINT64_MAX);
 }
 
-TEST_LOOP(a_spared_follower_is_rung_as_soon_as_the_majority_needs_it, 0, 3) /* S9 */
+TEST_LOOP(a_spared_follower_is_rung_as_soon_as_the_majority_needs_it, 0, 3)
 {
     spare_second_follower();
     if (_i == 0) rig_node_close(1);

@@ -127,7 +127,7 @@ TEST(entries_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps)
     }
 }
 
-TEST(entries_are_sent_from_their_parts_which_may_move_until_they_are_idle) /* J9 */
+TEST(entries_are_sent_from_their_parts_which_may_move_until_they_are_idle)
 {
     enum { PART_BYTES = 1000, PARTS = ENTRY_BYTES_MAX / PART_BYTES, BYTES = PARTS * PART_BYTES };
     static uint8_t scattered[PARTS][PART_BYTES + 8], copy[BYTES];
@@ -895,7 +895,7 @@ TEST(host_name_is_resolved_when_dialled)
 }
 
 /* _i: n2 0 = is a member; 1 = names no cluster, as a stranger would; 2 = says that it has another name */
-TEST_LOOP(member_whose_name_leads_to_its_old_address_is_dialled_where_it_listens, 0, 3) /* P8 */
+TEST_LOOP(member_whose_name_leads_to_its_old_address_is_dialled_where_it_listens, 0, 3)
 {
     char why[256], name[64], place[64];
     struct tcp_options options = end_options(&ends.end[0]);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_tcp_tls.c - the rules P1 to P6 of transport/README.md, between two transports over loopback. */
+/* test_tcp_tls.c - the P rules of transport/README.md, between two transports over loopback. */
 #include "tests/unit/transport/ends.h"
 
 #include <fcntl.h>
@@ -65,7 +65,7 @@ static bool is_renewed(struct end *end)
            !tls_is_old(peer->out->socket.tls, end->tls.context);
 }
 
-TEST(certificate_of_another_member_is_refused_in_both_directions) /* P1, P6 */
+TEST(certificate_of_another_member_is_refused_in_both_directions) /* P1 */
 {
     load(n1, "n3");
     end_open(n1);
@@ -226,7 +226,7 @@ TEST(tls_handshakes_are_spread_over_iterations_and_a_member_comes_first) /* P3 *
     for (unsigned i = 0; i < UNIDENTIFIED_MAX; i++) close(fds[i]);
 }
 
-TEST(failed_renewal_keeps_the_connection_until_the_certificate_is_distrusted) /* P4, P5 */
+TEST(failed_renewal_keeps_the_connection_until_the_certificate_is_distrusted) /* P4 */
 {
     char why[TLS_WHY_BYTES_MAX];
     ends_connect(&ends);
@@ -253,7 +253,7 @@ static void forget_partial_messages(struct end *end)
     end->message_count = kept;
 }
 
-TEST_LOOP(renewal_loses_no_message_and_the_node_notices_nothing, 0, 2) /* P5 */
+TEST_LOOP(renewal_loses_no_message_and_the_node_notices_nothing, 0, 2)
 {
     static uint8_t body[100001];
     struct end *reloaded = _i == 0 ? n1 : n2;

@@ -79,7 +79,7 @@ void replies_end(struct entities *e, const struct address *address);
 /* The timer of a SYSTEM_ROW_PENDING has fired. */
 void replies_timer(struct entities *e, const struct row *row);
 
-/* Let each reply in such a row keep the time that it had left (Y28). Returns the row's timer. */
+/* Let each reply in such a row keep the time that it had left (BG3). Returns the row's timer. */
 uint64_t replies_rewind(const struct rewind *rewind, char *record, size_t bytes);
 
 /* The record of a SYSTEM_ROW_PENDING arrives in the shard (1), or leaves the shard (-1). */
@@ -106,7 +106,7 @@ struct turn *turn_open(struct entities *e); /* for free(); NULL = out of memory 
 /* Let the receiver handle a message. New messages stay in the run queue. */
 int32_t turn_take(struct entities *e, const struct envelope *envelope, const void *message);
 
-/* The name of the phase after the last turn, which was done; and the reply of that turn (Y9). */
+/* The name of the phase after the last turn, which was done; and the reply of that turn. */
 const char *turn_phase(const struct entities *e);
 void turn_reply(struct entities *e);
 
@@ -119,11 +119,11 @@ void waiting_add(struct entities *e, const struct envelope *envelope, struct sli
 uint64_t waiting_since_ns(const struct entities *e);
 bool waiting_first_is_answer(struct entities *e);
 
-/* Y41, above twice the quota: whether the oldest message will become a dead letter without a turn. If the messages
+/* Above twice the quota: whether the oldest message will become a dead letter without a turn. If the messages
  * of its cause have filled the state, this function ends that cause. */
 bool waiting_ends_first_cause(struct entities *e);
 
-/* Clamps the timestamp after a rewind (Y28). */
+/* Clamps the timestamp after a rewind (BG3). */
 void waiting_rewind(const struct entities *e, char *record, size_t bytes);
 
 /* Take a message out of the state, and make its cause and its client the current ones. The text is valid until the
@@ -182,7 +182,7 @@ struct bucket_pair envelope_pair(const struct envelope *envelope);
 uint64_t handled_read(const struct entities *e, struct bucket_pair pair);
 void handled_write(struct entities *e, struct bucket_pair pair, uint64_t handled);
 
-/* Whether this message of a served bucket must go through the outbox (SH4). */
+/* Whether this message of a served bucket must go through the outbox. */
 bool outbox_must_take(const struct entities *e, const struct envelope *envelope);
 
 /* message  "NAME {FIELDS}" */
@@ -200,7 +200,7 @@ int32_t outbox_raise_counts(struct entities *e, struct pb_list pairs);
 
 /* --- dispatcher.c --- */
 
-/* Handle a message that was kept as text (Y8). dispatcher_drain() must follow.
+/* Handle a message that was kept as text. dispatcher_drain() must follow.
  * is_blamed  the message has crashed the state machine, so no handler may run for it */
 void dispatcher_deliver_kept(struct entities *e, struct envelope *envelope, struct slice message, bool is_blamed);
 
@@ -222,7 +222,7 @@ bool tick_on_has_budget(struct background *b);
 bool tick_on_find_work(struct background *b, uint64_t *ret_mark);
 void tick_on_do_work(struct background *b, bool is_blamed);
 
-/* --- rewind.c (Y28, Y42) --- */
+/* --- rewind.c (BG3) --- */
 
 /* Log time has fallen from `old_ns` to e->time_ns. This takes the first step, which is enough for a small state. */
 void rewind_begin(struct entities *e, uint64_t old_ns);

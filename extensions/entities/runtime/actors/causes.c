@@ -6,9 +6,7 @@
  * its remaining messages become dead letters.
  *
  * A cause whose messages cross shards is a "cascade". A message in "carried" form is a text that includes the
- * cascade's id and counters, so that the receiving shard continues the count.
- *
- * Rules, defined in ../README.md: Y39 cycles-end; Y41 runaway-cause. */
+ * cascade's id and counters, so that the receiving shard continues the count. */
 #include <sys/param.h>
 
 #include "extensions/entities/runtime/actors/message.h"
@@ -42,8 +40,8 @@ char *message_format_carried(struct entities *e, char *to, const struct envelope
     to = format_word(format_number(to, envelope->incarnation), " ");
     to = format_word(format_number(to, caused), " ");
 
-    /* No shard sees the whole cascade, so estimate its size as the product of the branching factors along this path
-     * (Y41). Source: Knuth, "Estimating the efficiency of backtrack programs" (1975). */
+    /* No shard sees the whole cascade, so estimate its size as the product of the branching factors along this path.
+     * Source: Knuth, "Estimating the efficiency of backtrack programs" (1975). */
     struct cause *cause = e->cause;
     const uint64_t branches = MIN(MAX(cause->messages - cause->arrived, 1), UINT32_MAX);
     to = format_word(format_number(to, MIN(MAX(cause->fan_out, 1) * branches, UINT32_MAX)), " ");

@@ -4,8 +4,7 @@
  *
  * The text of a dead letter is that of envelope_format(), a tab and the reason. If the client that caused the dead
  * letter has a name, a zero byte and the name follow. As text, a dead letter needs no layout, and outlives every
- * upgrade. Its owner is the envelope's incarnation.
- * Rules: Y8 comes-back; Y14 no-retry. */
+ * upgrade. Its owner is the envelope's incarnation. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -85,7 +84,7 @@ void dead_letters_unpack(struct entities *e, struct slice item)
 
 /* Run the rest of the command under the name of the client that caused the dead letter. Handlers may authorize by
  * name. Under the operator's name, a message that was rejected for lack of permission could succeed when the
- * operator resends it (Y14). */
+ * operator resends it. */
 static void dead_letter_restore_client(struct entities *e, const struct dead_letter *dead_letter)
 {
     struct slice name = dead_letter->text;
@@ -95,7 +94,7 @@ static void dead_letter_restore_client(struct entities *e, const struct dead_let
 }
 
 /* The dead letter stays if its message fails again. A successful timer settles all of its copies, because missed
- * periods count once (Y11). */
+ * periods count once. */
 int32_t dead_letters_resend(struct entities *e, uint64_t id)
 {
     struct dead_letter dead_letter;

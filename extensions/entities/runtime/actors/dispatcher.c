@@ -5,9 +5,9 @@
  * that queue before the command ends. Most messages are delivered immediately, as another turn. The others become:
  *   - a job, if they are for an external worker;
  *   - an outbox message, if another shard has the receiver;
- *   - a waiting message, which a later tick delivers, if the command has used up its budget (Y5);
- *   - a returned message or a dead letter, if the receiver cannot handle them (Y8);
- *   - a dead letter, if their command or timer has caused so many messages that a cycle is likely (Y39).
+ *   - a waiting message, which a later tick delivers, if the command has used up its budget;
+ *   - a returned message or a dead letter, if the receiver cannot handle them;
+ *   - a dead letter, if their command or timer has caused so many messages that a cycle is likely.
  *
  * A "kept" message is one that was stored as text, and must be parsed again. The rules are defined in ../README.md. */
 #include <inttypes.h>
@@ -15,7 +15,7 @@
 #include "extensions/entities/runtime/actors/actors.h"
 
 /* Build the envelope that returns a failed message to its sender. Returns false if the sender has no rule for the
- * return, or has ended or restarted. A return is never returned itself, or it could bounce forever (Y8). */
+ * return, or has ended or restarted. A return is never returned itself, or it could bounce forever. */
 static bool envelope_make_return(const struct entities *e, const struct envelope *envelope, int32_t code,
                                  struct envelope *ret)
 {
@@ -56,7 +56,7 @@ static struct slice dispatcher_format(struct entities *e, const struct envelope 
 }
 
 /* Let the receiver handle a message. If the turn fails, return the message to its sender, or else store it as a dead
- * letter, so that no message is silently lost (Y8). */
+ * letter, so that no message is silently lost. */
 static void dispatcher_deliver(struct entities *e, const struct envelope *envelope, const void *record)
 {
     struct envelope back;

@@ -6,7 +6,7 @@
  * message. If all attempts fail, the job's own message is returned to the entity instead. Both are bound to the
  * incarnation (senders.c), so that a new entity at the same address never gets the result of its predecessor's job.
  *
- * Rules: Y16 a-worker-does; Y17 at-least-once; Y25 address-is-no-identity. */
+ * Rules: BG2 at-least-once; Y25 address-is-no-identity. */
 #include <sys/param.h>
 
 #include "base/text.h"
@@ -46,8 +46,8 @@ struct pb_job jobs_on_describe(struct background *b, struct slice request)
     return (struct pb_job){.origin = address_text(origin), .message = message, .fields = scan_rest(&scan)};
 }
 
-/* Return a failed job's message to its entity (Y8). Like a timer, the return waits while usage is above twice the
- * quota (Y40). */
+/* Return a failed job's message to its entity. Like a timer, the return waits while usage is above twice the
+ * quota. */
 enum job_return jobs_on_return(struct background *b, const struct job *job)
 {
     struct entities *e = entities_of(b);
@@ -141,7 +141,7 @@ int32_t jobs_answer(struct entities *e, const struct pb_finish_request *answer)
     if (code != 0) return code;
     (void)job_envelope(e, &job, ENVELOPE_ANSWER, &envelope);
 
-    /* Raw bytes are meant for a managed state machine. The job has ended regardless (Y17), so keep them as a dead
+    /* Raw bytes are meant for a managed state machine. The job has ended regardless (BG2), so keep them as a dead
      * letter. */
     const struct pb_finish_request refused = {.message = slice_of(""),
                                               .fields = answer->data,
@@ -160,7 +160,7 @@ int32_t jobs_answer(struct entities *e, const struct pb_finish_request *answer)
                         : message_read(e, answer->message, answer->fields, true, &envelope, &record);
 
     /* The job is already gone, so the answer must be handled or stored. Rejecting the command instead would make
-     * another worker repeat work that is done (Y17). */
+     * another worker repeat work that is done (BG2). */
     if (code != 0) {
         dead_letters_add(e, &envelope, code, job_format_answer(e, answer));
     } else if (e->defers_answer) {

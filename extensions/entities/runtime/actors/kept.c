@@ -5,7 +5,7 @@
  * A kept reply is a row of a store of its own: a struct kept_head and the encoded reply. The row's timer is the time
  * at which the reply is forgotten, on a clock that stands still during outages and rewinds. A client may repeat its
  * message for as long as it waits, so the key of a pending reply has no timer until the result has come.
- * Rules, defined in ../README.md: Y33 kept-replies; Y34 once-by-key. */
+ * Rule, defined in ../README.md: Y34 once-by-key. */
 #include <sys/param.h>
 #include <xxhash.h>
 
@@ -30,7 +30,7 @@ static size_t kept_head_bytes(uint8_t type)
     return type == KEPT_ROW_KEY ? sizeof(struct kept_head) : offsetof(struct kept_head, meaning);
 }
 
-/* When a reply that is stored now expires (Y33). `id` is the idempotency key of its request. */
+/* When a reply that is stored now expires. `id` is the idempotency key of its request. */
 static uint64_t kept_timer_ns(const struct entities *e, struct kept_id id)
 {
     uint64_t clock_ns = e->time_ns - e->kept_lag_ns;

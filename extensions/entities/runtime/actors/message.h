@@ -49,7 +49,7 @@ int32_t message_read_kept(struct entities *e, struct slice message, struct envel
 /* Write "NAME {FIELDS}" to a buffer of ROW_BYTES_MAX. */
 struct slice message_format(char *to, const struct lockstep_layout *layout, const void *record);
 
-/* Encode an AskResponse (Y9). layout: NULL = there is no answer. */
+/* Encode an AskResponse. layout: NULL = there is no answer. */
 char *message_write_reply(struct entities *e, char *to, const char *phase, const struct lockstep_layout *layout,
                           const void *answer);
 int32_t message_refuse_answer(struct entities *e, const struct lockstep_layout *given,
@@ -123,7 +123,7 @@ void sender_unpack(struct entities *e, struct slice key, struct slice record);
 
 /* --- run_queue.c --- */
 
-/* The messages that a command or a tick has still to handle, and the budget of that command (Y5). */
+/* The messages that a command or a tick has still to handle, and the budget of that command. */
 struct run_queue {
     struct buffer envelopes, records;
     size_t count;          /* of the messages of the current command or tick, also those that are handled */
@@ -133,7 +133,7 @@ struct run_queue {
     uint64_t mix_seed;
 };
 
-/* A command or a tick begins, with a full budget (Y5). */
+/* A command or a tick begins, with a full budget. */
 void run_queue_begin(struct entities *e);
 bool run_queue_has_budget(const struct entities *e);
 
@@ -157,7 +157,7 @@ void run_queue_settle(struct entities *e, const struct envelope *envelope, uint6
 bool run_queue_take(struct entities *e, struct envelope *ret, struct record_capacity *ret_record);
 
 /* Do some work as a dry run, without events, and undo it. Returns whether the work increases the usage without
- * reducing the number of entities (Y26). */
+ * reducing the number of entities. */
 bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context),
                           const void *context);
 
@@ -166,8 +166,7 @@ bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, c
 /* The command or timer that messages stem from. It is a system row only while some of them wait. */
 struct cause {
     uint64_t messages; /* and jobs that the cause has led to */
-    /* Of a delivery, an estimate of the messages that its cascade has on all shards; and `messages` at its arrival
-     * (Y41). */
+    /* Of a delivery, an estimate of the messages that its cascade has on all shards; and `messages` at its arrival. */
     uint64_t fan_out, arrived;
     uint64_t cascade; /* the same on all shards; 0 until a message leaves for another shard */
     uint64_t number;  /* of the system row. 0 = there is none, and the members below have no meaning */
@@ -182,7 +181,7 @@ static inline void cause_end(struct cause *cause)
     cause->messages = cause->fan_out = cause->arrived = cause->cascade = cause->number = 0;
 }
 
-/* If the cause has filled the state, remember its cascade; if its cascade is remembered, the cause ends too (Y41). */
+/* If the cause has filled the state, remember its cascade; if its cascade is remembered, the cause ends too. */
 void cause_match_cascade(struct entities *e, struct cause *cause);
 
 /* Store the current cause if it has waiting messages, or forget it. */

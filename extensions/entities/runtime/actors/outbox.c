@@ -12,7 +12,7 @@
  * system row of the sending bucket counts the pair's sent and confirmed messages, and one of the receiving bucket
  * counts the handled messages. Each unconfirmed message is a system row under its pair and its number.
  * Owns: e->outbox, which follows from the rows.
- * Rules, defined in ../README.md: SH3 exactly-once-in-order; SH4 local-is-immediate; SH6 full-shard. */
+ * Rule, defined in server/shards/README.md: SH3 exactly-once-in-order. */
 #include <sys/param.h>
 
 #include "extensions/entities/runtime/actors/actors.h"
@@ -156,7 +156,7 @@ bool outbox_must_take(const struct entities *e, const struct envelope *envelope)
 void outbox_add(struct entities *e, const struct envelope *envelope, struct slice message)
 {
     struct bucket_pair pair = envelope_pair(envelope);
-    lk_assert(pair.from != pair.to); /* messages within a bucket are always local (SH4) */
+    lk_assert(pair.from != pair.to); /* messages within a bucket are always local */
 
     struct sent sent = sent_read(e, pair);
     sent.sent++;

@@ -136,7 +136,7 @@ static void pending_settle(struct entities *e, const struct address *address, st
     }
 
     e->metadata.pending_replies--;
-    e->run_queue->turns++; /* counts against the budget: one turn can settle thousands of replies (Y5) */
+    e->run_queue->turns++; /* counts against the budget: one turn can settle thousands of replies */
     kept_start_key_timer(e, address, pending->key);
     kept_add_result(e, replies_result_key(address, pending->number, key), pending->client, code, result);
     pending_announce(e, pending->number);

@@ -4,7 +4,7 @@
  * A pass visits the waiting messages, the pending replies and the jobs, and then the timers of entities in the order
  * of their times. It takes one step per tick, so the memtable can be flushed in between, and commands continue.
  *
- * Rules, defined in statemachine/runtime/background/README.md: Y28 rewind; Y42 rewind-in-steps. */
+ * Rule, defined in statemachine/runtime/background/README.md: BG3 rewind. */
 #include "extensions/entities/runtime/actors/actors.h"
 
 #define REWIND_PASS_KEY lockstep_text("pass")

@@ -11,8 +11,7 @@
  * queue->count includes the messages already taken, so it is not the queue's length. A turn saves that count at its
  * start, and passes it as `count` to withdraw, sift or commit the messages posted since then.
  *
- * Rules, defined in README.md: Y3 all-or-nothing; Y5 the-rest-waits; Y7 order-of-a-pair; Y25 address-is-no-identity;
- * Y26 quota; Y27 work-is-conserved. */
+ * Rules, defined in README.md: Y3 all-or-nothing; Y7 order-of-a-pair; Y25 address-is-no-identity; Y27 work-is-conserved. */
 #include <xxhash.h>
 
 #include "extensions/entities/runtime/actors/message.h"
@@ -248,15 +247,15 @@ bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, c
 
     work(e, context);
 
-    /* Kept replies are exempt while they stay within their share of the quota (Y33). Otherwise every message with an
+    /* Kept replies are exempt while they stay within their share of the quota. Otherwise every message with an
      * idempotency key would count as growth. */
     uint64_t allowed_bytes = bytes + (may_keep ? rows_used_bytes(e->kept_rows) - kept_bytes : 0);
 
     /* An upgrade's larger record or new index entry is not the fault of the command that happens to store it. That
-     * needs a limit too, or commands could fill the disk while the backfill waits for space (Y40). */
+     * needs a limit too, or commands could fill the disk while the backfill waits for space. */
     if (may_convert) allowed_bytes += e->migrated_bytes;
 
-    /* Work that reduces the number of entities is always accepted, so that a full state can be emptied (Y26). */
+    /* Work that reduces the number of entities is always accepted, so that a full state can be emptied. */
     bool grows = usage_bytes(e) > allowed_bytes && rows_total(e->rows) >= entities;
 
     entities_undo(e);

@@ -4,9 +4,7 @@
  * A fault is a turn whose handler returned an invalid code or misused the API. The turn's changes are already
  * discarded when this file runs. The type's on_fault then decides: RESUME leaves the entity as it was, RESTART
  * resets it, and STOP makes it reject messages until it is resumed. ESCALATE stops it and notifies its supervisor,
- * which is the entity of the supervising type with the same key.
- *
- * Rules, defined in ../README.md: Y13 same-key-supervises; Y14 no-retry. */
+ * which is the entity of the supervising type with the same key. */
 #include <stdio.h>
 
 #include "extensions/entities/runtime/actors/actors.h"

@@ -8,7 +8,7 @@
  *
  * After a tick has crashed, that loop searches for the cause by running one item per tick. During the search, the
  * messages that an item sends wait for ticks of their own, so that a crash points to a single handler. The item that
- * crashes again is "blamed": its handler is not run a third time (Y12). */
+ * crashes again is "blamed": its handler is not run a third time (BG1). */
 #include <xxhash.h>
 
 #include "extensions/entities/runtime/actors/actors.h"
@@ -19,7 +19,7 @@ struct work {
     uint64_t due_ns;
 };
 
-/* Above twice the quota, the timers of entities are held back (Y40). Leases and reply deadlines still expire. */
+/* Above twice the quota, the timers of entities are held back. Leases and reply deadlines still expire. */
 static struct work tick_next_timer(const struct entities *e)
 {
     bool is_entity = rows_due_ns(e->rows) < rows_due_ns(e->system_rows) && !usage_is_above_twice(e);
@@ -143,7 +143,7 @@ static void tick_deliver(struct entities *e, const void *is_blamed)
     dispatcher_drain(e, e->metadata.background.search.ticks_left == 0);
 }
 
-/* Whether the oldest message must keep waiting for space (Y40). An answer waits because it would add more than its
+/* Whether the oldest message must keep waiting for space. An answer waits because it would add more than its
  * job freed. A second dry run would count the answer's own stored text as a saving, so answers are not tested again. */
 static bool tick_holds_message(struct entities *e)
 {
@@ -176,7 +176,7 @@ void tick_on_do_work(struct background *b, bool is_blamed)
 {
     struct entities *e = entities_of(b);
     const struct work work = tick_next(e);
-    lk_assert(work.due_ns <= e->time_ns); /* Y11: never early */
+    lk_assert(work.due_ns <= e->time_ns); /* never early */
 
     const struct row *row = work.timers != NULL ? rows_earliest(work.timers) : NULL;
     if (row == NULL)

@@ -9,8 +9,7 @@
  *                                                                        └─ refused, or a fault: withdraw its messages
  *
  * The handler's arguments are untrusted. The first wrong call sets turn.code, and later calls do nothing.
- * Rules, defined in README.md: Y2 first-message; Y3 all-or-nothing; Y4 three-results; Y11 timer-of-the-phase; Y35
- * internal-rules; Y36 query-rules. */
+ * Rules, defined in README.md: Y3 all-or-nothing; Y35 internal-rules; Y36 query-rules. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -283,7 +282,7 @@ static struct lockstep_address address_for_handler(const struct entities *e, con
     return (struct lockstep_address){type, key.data, slice_to_number(key)};
 }
 
-/* Find the rule that handles the message. An entity that does not exist yet is in its first phase (Y2). */
+/* Find the rule that handles the message. An entity that does not exist yet is in its first phase. */
 static int32_t turn_find_rule(struct entities *e, const struct envelope *envelope, const void *message,
                               const struct slot *slot, const struct lockstep_rule **ret)
 {
@@ -341,8 +340,7 @@ static int32_t turn_message(struct entities *e, const struct envelope *envelope,
     return turn_convert(e, envelope->layout, wanted, message);
 }
 
-/* Decide the outcome of a turn after its handler has returned `result`: 0, a rejection code, or LOCKSTEP_FAULTED
- * (Y4). */
+/* Decide the outcome of a turn after its handler has returned `result`: 0, a rejection code, or LOCKSTEP_FAULTED. */
 static int32_t turn_outcome(struct entities *e, const struct type *type, int result)
 {
     const struct turn *turn = e->turn;
@@ -423,7 +421,7 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
 
     int32_t code = turn_outcome(e, &e->types[slot->type], result);
 
-    /* A declared answer is always present in the reply. If the handler gave none, all fields are zero (Y9). */
+    /* A declared answer is always present in the reply. If the handler gave none, all fields are zero. */
     if (e->turn->answer == NULL && rule->answer != NULL) {
         e->turn->answer = rule->answer;
         memset(&e->turn->answer_record, 0, rule->answer->bytes);
@@ -433,7 +431,7 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
 
 /* Return the entity's timer after a successful turn. A time that the handler has set wins, and entering a phase
  * starts that phase's timer. A message that stays in the phase leaves the timer alone, so traffic cannot postpone a
- * timeout (Y11). */
+ * timeout. */
 static uint64_t turn_due_ns(const struct entities *e, const struct envelope *envelope, const struct slot *slot)
 {
     if (e->turn->sets_timer) return e->turn->timer_ns;
@@ -508,7 +506,7 @@ int32_t turn_take(struct entities *e, const struct envelope *envelope, const voi
     const bool is_counted = !e->is_dry_run && envelope->to.type != TYPE_UNKNOWN && LOCKSTEP_HAS(host, end_call);
     if (!is_counted) return turn_deliver(e, envelope, message);
 
-    /* Each turn counts as a call of the method TYPE.MESSAGE (O13). Built-in messages have a dot of their own. */
+    /* Each turn counts as a call of the method TYPE.MESSAGE. Built-in messages have a dot of their own. */
     const char *name = envelope->layout->name;
     host->name_call(host->context, e->types[envelope->to.type].behaviour->type, name[0] == '.' ? name + 1 : name);
 

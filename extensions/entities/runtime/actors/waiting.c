@@ -5,7 +5,7 @@
  * A waiting message is a system row: a struct waiting_head and the text of envelope_format(). While messages of a
  * command or a timer wait, a second system row holds their struct cause, so that a cycle ends although it is spread
  * over many ticks.
- * Rules, defined in ../README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y12 bounded-ticks. */
+ * Rule, defined in ../README.md: Y7 order-of-a-pair. Ticks are bounded (BG1). */
 #include <stdio.h>
 
 #include "extensions/entities/runtime/actors/actors.h"
@@ -98,7 +98,7 @@ bool waiting_ends_first_cause(struct entities *e)
     if (!usage_is_too_much_for_one(e, cause.waiting_bytes, cause.fan_out)) return false;
 
     /* This one cause accounts for too much of the full state. Mark it, so that its messages become dead letters.
-     * Otherwise they would stay at the head of the list and block everybody else's (Y41). */
+     * Otherwise they would stay at the head of the list and block everybody else's. */
     cause.messages = CAUSE_FILLED_STATE;
     system_row_write(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
     return true;
@@ -115,7 +115,7 @@ struct slice waiting_take(struct entities *e, uint64_t number, struct envelope *
     list_remove(&e->background, &e->metadata.waiting, SYSTEM_ROW_WAITING, 0, head.links);
     system_row_remove(&e->background, SYSTEM_ROW_WAITING, NUMBER_KEY(number));
 
-    /* Resume the original cause, so that the message limit spans ticks (Y39), and the handler sees the original
+    /* Resume the original cause, so that the message limit spans ticks, and the handler sees the original
      * client. */
     (void)system_row_read(&e->background, SYSTEM_ROW_CAUSE, NUMBER_KEY(head.cause), cause, sizeof *cause);
     cause->client[sizeof cause->client - 1] = 0;

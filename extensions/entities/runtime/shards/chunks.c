@@ -9,7 +9,7 @@
  * are copies of rows. A row that is linked into a list of the shard is packed and unpacked by its own module. Chunks
  * have no timers and are in no list, so a bucket that is packed cannot act. Chunks are untrusted: an item is checked
  * before it is unpacked. An entity is packed as it is read: with the layout and the numbers of this version.
- * Rules, defined in ../README.md: SH1 bucket-is-the-unit; SH7 move. */
+ * Rules, defined in server/shards/README.md: SH1 bucket-is-the-unit; SH7 move. */
 #include <xxhash.h>
 
 #include "extensions/entities/runtime/shards/shards.h"

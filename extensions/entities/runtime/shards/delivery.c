@@ -6,7 +6,7 @@
  * message's turn, so each message takes effect exactly once. A batch may be handled only in part; the sender keeps
  * whatever is not confirmed, and sends it again.
  *
- * Rules, defined in ../README.md: SH3 exactly-once-in-order; SH6 full-shard. */
+ * Rule, defined in server/shards/README.md: SH3 exactly-once-in-order. */
 #include "extensions/entities/runtime/shards/shards.h"
 
 struct shard_delivery {
@@ -14,7 +14,7 @@ struct shard_delivery {
     struct bucket_pair pair;
     uint64_t seq;
     bool is_blamed;
-    bool has_filled_state; /* Y41: the message's cascade has filled the state, so the message becomes a dead letter */
+    bool has_filled_state; /* the message's cascade has filled the state, so the message becomes a dead letter */
 };
 
 /* Deliver one message, and count it as handled even if it is returned or becomes a dead letter. This may run twice,
@@ -88,7 +88,7 @@ int32_t outbox_deliver(struct entities *e, const struct pb_batch *batch)
         /* Accepting only the next number drops duplicates and keeps the order (SH3). */
         if (!bucket_is_served(e, delivery.pair.to) || delivery.seq != handled_read(e, delivery.pair) + 1) continue;
 
-        /* A full shard leaves the message in the sender's outbox (SH6). */
+        /* A full shard leaves the message in the sender's outbox. */
         if (!delivery.has_filled_state && usage_is_above_three_times(e) &&
             run_queue_would_grow(e, delivery_run, &delivery))
             break; /* a dry run may have cost a whole budget; the next batch begins with another pair */

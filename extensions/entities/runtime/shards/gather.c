@@ -6,8 +6,7 @@
  *
  * The query visits the shards in turn. Each shard merges the entities of its own buckets into the page so far, and
  * redirects the query with that page added, until all buckets are covered. So a bucket counts once, even if it moves
- * meanwhile.
- * Rule, defined in ../README.md: SH11 lists-across-shards. */
+ * meanwhile. */
 #include <sys/param.h>
 
 #include "extensions/entities/runtime/shards/shards.h"

@@ -14,7 +14,7 @@
  *
  * Each reply has the next request, so a relay only carries bytes. Ticks continue with a step that is too large for
  * its command.
- * Rules, defined in ../README.md: SH2 one-owner; SH7 move; SH9 restore-is-fenced. */
+ * Rules, defined in server/shards/README.md: SH2 one-owner; SH7 move; SH9 restore-is-fenced. */
 #include <inttypes.h>
 #include <sys/param.h>
 #include <xxhash.h>
@@ -48,7 +48,7 @@ static void bucket_set_hint(struct bucket *bucket, uint64_t shard, uint64_t epoc
  * the bucket's record. */
 static void moves_advance(struct entities *e, uint32_t number, struct bucket *bucket)
 {
-    /* A timer would leave before the rewind has reached it, or be adjusted twice (Y42). A later tick continues. */
+    /* A timer would leave before the rewind has reached it, or be adjusted twice. A later tick continues. */
     if (entities_are_rewinding(e)) {
         bucket_store(e, number, bucket);
         return;
@@ -183,7 +183,7 @@ int32_t moves_settle(struct entities *e, const struct pb_settlement *settlement)
     if (code == 0) code = moves_check_bucket(e, settlement->bucket, settlement->epoch);
     if (code != 0) return code;
 
-    /* A relay may deliver a settlement late or twice. Ignore all but the one for the open offer (SH5). */
+    /* A relay may deliver a settlement late or twice. Ignore all but the one for the open offer. */
     struct bucket bucket = e->shards->buckets[settlement->bucket];
     if (bucket.state != BUCKET_STATE_OFFERED || bucket.epoch != settlement->epoch ||
         bucket.peer != settlement->origin.shard || decline >= pb_decline.count)

@@ -262,7 +262,7 @@ static int32_t shards_compare_map(struct entities *e, const struct pb_shard_map 
     if (!is_outdated) code = shards_check_ids(e, map);
     if (code != 0) return code;
 
-    /* The sender may be unreachable at its old endpoints, so learn its newer record immediately (SH13). */
+    /* The sender may be unreachable at its old endpoints, so learn its newer record immediately. */
     const bool stays = !is_outdated && writer != NULL && writer->version < claimed->version;
     return stays || shard_map_merge(map, &e->shards->map) ? shards_reply_learn(e, message, stays) : 0;
 }
@@ -480,7 +480,7 @@ static uint32_t shards_partner(const struct entities *e, uint64_t turn)
 }
 
 /* Tell the relay its work: outboxes to deliver, buckets to offer, and a gossip partner. The relay has no state, so
- * the list is derived from this shard's (SH5). */
+ * the list is derived from this shard's. */
 int32_t shards_list_tasks(struct entities *e, uint64_t turn)
 {
     bool has_messages[SHARDS_MAX + 1] = {false};

@@ -102,7 +102,7 @@ void shards_hint(struct entities *e, uint32_t number, struct bucket_owner owner)
 const struct shard *shards_find(const struct entities *e, uint64_t number); /* NULL = not known */
 void shards_wake_relay(struct entities *e);
 
-/* Wrap the reply so far into a RelayStep, as the request that the relay carries to the other shard (SH5). */
+/* Wrap the reply so far into a RelayStep, as the request that the relay carries to the other shard. */
 int32_t shards_reply_step(struct entities *e, enum pb_kind kind);
 
 /* Call this before a command changes anything for a request with this mark (SH10). */

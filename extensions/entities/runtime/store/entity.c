@@ -55,7 +55,7 @@ void entity_load(const struct entities *e, uint8_t type, const struct row *row, 
     const uint32_t bytes = e->types[type].behaviour->record->bytes;
     lk_assert(row == NULL || row->record_bytes <= bytes);
 
-    /* A stored record omits the unused end of its last list or text. Fill that part with zeros (Y21). */
+    /* A stored record omits the unused end of its last list or text. Fill that part with zeros. */
     memset(ret, 0, bytes);
     if (row != NULL) memcpy(ret, row_record(row), row->record_bytes);
 }
@@ -72,7 +72,7 @@ struct pb_entity entity_describe(struct entities *e, const struct row *head, con
 
 /* --- writing --- */
 
-/* Emit the event for a change (Y19). The bucket's epoch lets a watcher order events that come from different shards
+/* Emit the event for a change. The bucket's epoch lets a watcher order events that come from different shards
  * (SH12). */
 static void entity_emit_event(struct entities *e, const struct address *address, const struct slot *slot,
                               const struct row *head, bool has_ended, const void *record)

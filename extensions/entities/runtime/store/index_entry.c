@@ -46,7 +46,7 @@ size_t index_entry_value_bytes(const uint8_t *value, bool is_text)
 
 /* --- keys --- */
 
-/* Whether a part of a key sorts numerically: up to 20 digits without a leading zero (Y38). */
+/* Whether a part of a key sorts numerically: up to 20 digits without a leading zero. */
 static bool key_part_is_number(struct slice part)
 {
     for (size_t i = 0; i < part.size; i++)

@@ -7,7 +7,7 @@
  * No value is a prefix of another value, so entries are ordered by value first. The bytes of a number do not depend
  * on the width or the sign of its field, so a cursor outlives an upgrade that widens the field. Writers return the
  * end of their bytes.
- * Rule, defined in ../README.md: Y38 order-of-an-index. Source: the tuple layer of FoundationDB. */
+ * Source: the tuple layer of FoundationDB. */
 #ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_INDEX_ENTRY_H
 #define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_INDEX_ENTRY_H
 

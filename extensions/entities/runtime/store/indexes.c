@@ -103,8 +103,7 @@ struct index_entry {
     uint8_t at[INDEX_ID_BYTES + INDEX_ENTRY_BYTES_MAX];
 };
 
-/* Write the indexed field. `bytes` is the stored size of the record, in which a final text lacks its terminator
- * (Y21). */
+/* Write the indexed field. `bytes` is the stored size of the record, in which a final text lacks its terminator. */
 static uint8_t *index_write_value(uint8_t *to, const struct lockstep_field *field, const char *record, size_t bytes)
 {
     lk_assert(field->offset + (field->kind != LOCKSTEP_TEXT ? field->bytes : 0) <= bytes);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* layouts.c - converts an entity that an earlier version has stored, when it is read (DK17).
+/* layouts.c - converts an entity that an earlier version has stored, when it is read (BG5).
  *
  * Each upgrade that changes a type's record or timers adds an old layout to the type, until a backfill has rewritten
  * all entities. An entity passes through every later layout in turn. So the result is the same as if each upgrade had

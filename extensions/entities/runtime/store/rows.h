@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* rows.h - rows in the host's map, each with a type, a key, a timer and a record.
- * Thread: the state machine thread. Rule, defined in ../README.md: DK16 entities-on-the-map. */
+ * Thread: the state machine thread. */
 #ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_ROWS_H
 #define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_STORE_ROWS_H
 
@@ -50,7 +50,7 @@ struct slot {
     struct row *row;
     const char *key;
     uint8_t type, key_bytes;
-    uint8_t layout; /* of an entity's stored record (DK17) */
+    uint8_t layout; /* of an entity's stored record (BG5) */
     uint32_t bucket;
     struct row stored; /* the head as the map has it */
 };
@@ -91,7 +91,7 @@ struct rows {
     bool has_failed, keeps_undo, knows_earliest;
     size_t undo_bytes;
     uint64_t written_bytes, written_bytes_before_undo;
-    struct slice timer_mark; /* is stored with each timer that is set (Y42) */
+    struct slice timer_mark; /* is stored with each timer that is set */
     struct row_counts counts, counts_before_undo;
     struct row_timer earliest;
 

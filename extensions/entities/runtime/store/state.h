@@ -54,7 +54,7 @@ struct stored_index {
     uint32_t id;           /* begins the key of each entry; never reused */
     uint32_t kind, offset; /* of the field */
     uint16_t has_phase;
-    uint16_t is_complete; /* 0 = entities after the backfill's cursor may lack their entry (DK19) */
+    uint16_t is_complete; /* 0 = entities after the backfill's cursor may lack their entry (BG6) */
 };
 
 /* The state of a type besides its pairs. Snapshots and the hash take these bytes as they are.
@@ -137,7 +137,7 @@ struct metadata {
     uint64_t last_reply, pending_replies;
     struct list waiting;
     uint64_t caused, settled; /* Y27: messages, jobs and failed timers */
-    uint64_t waiting_due_ns;  /* Y26: no waiting message is tried before this time */
+    uint64_t waiting_due_ns;  /* no waiting message is tried before this time */
     /* All zero = the cluster is not a shard. */
     struct membership {
         uint64_t number, group;              /* as in struct shard_map */
@@ -145,7 +145,7 @@ struct metadata {
         uint64_t fenced_position, fenced_ns; /* of the last command before the fence; 0 = no command has come since */
         uint64_t mark, mark_position;        /* the current restore point, and the last position before it (SH10) */
         uint64_t is_rejoining, outbox_bytes;
-        uint64_t ended[CASCADES_ENDED];        /* SH6: the latest cascades whose messages become dead letters */
+        uint64_t ended[CASCADES_ENDED];        /* the latest cascades whose messages become dead letters */
         uint8_t secret[LOCKSTEP_SECRET_BYTES]; /* that of shard 1; all zero in shard 1 itself */
     } shard;
 };
@@ -157,7 +157,7 @@ struct catalog {
     uint32_t last_index, reserved;
 };
 
-/* The work that rewinds have left (Y42). While there is any, KEYSPACE_REWINDS has these bytes as its only value. */
+/* The work that rewinds have left. While there is any, KEYSPACE_REWINDS has these bytes as its only value. */
 struct rewind_pass {
     struct rewinds rewinds;
     struct rewind_cursor {
@@ -183,7 +183,7 @@ struct entities {
     struct catalog catalog;
     struct rewind_pass rewind_pass;
     uint64_t position, resumed_ns;
-    /* Log time minus the clock of the kept replies, modulo 2^64 (Y33). Like log time, this is not hashed. */
+    /* Log time minus the clock of the kept replies, modulo 2^64. Like log time, this is not hashed. */
     uint64_t kept_lag_ns;
 
     uint64_t cluster_id;                         /* of the current command or query */
@@ -202,7 +202,7 @@ struct entities {
     const struct lockstep_command *command;
     char kept_client[CLIENT_NAME_BYTES]; /* `client` points here while a kept message is delivered */
     bool is_for_operator;                /* the command is KIND_ASK_AS_OPERATOR */
-    bool defers_answer;                  /* Y40: a worker's answer becomes a waiting message */
+    bool defers_answer;                  /* a worker's answer becomes a waiting message */
     bool is_dry_run;                     /* all changes will be undone */
     bool has_error;                      /* `reply` is the Error of a rejection, in place of `why` */
     /* The change in usage, modulo 2^64, that a backfill would have caused if the dry run had not come first. */

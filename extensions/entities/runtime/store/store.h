@@ -100,7 +100,7 @@ static inline void entity_cancel_timer(struct row *head)
 /* Copy the record of a row. row: NULL = an empty record. */
 void entity_load(const struct entities *e, uint8_t type, const struct row *row, struct record_capacity *ret);
 
-/* Store a record under this head; or remove the entity, whose last record this is. Y19: watchers are told of a
+/* Store a record under this head; or remove the entity, whose last record this is. Watchers are told of a
  * change. */
 void entity_store(struct entities *e, const struct address *address, const struct slot *slot, struct row head,
                   const void *record);
@@ -122,7 +122,7 @@ void entities_undo(struct entities *e);
  * change of an entity. */
 struct pb_entity entity_describe(struct entities *e, const struct row *head, const void *record);
 
-/* When the timer fires if the entity enters this phase now (Y11). */
+/* When the timer fires if the entity enters this phase now. */
 uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase);
 
 /* When a repeating timer fires next: a whole number of periods later, so that late ticks do not add up. */
@@ -170,19 +170,19 @@ uint64_t usage_bytes(const struct entities *e);
 bool usage_is_above_quota(const struct entities *e);
 bool usage_is_above_twice(const struct entities *e);
 
-/* Whether the kept replies take more than their part of the quota (Y33). */
+/* Whether the kept replies take more than their part of the quota. */
 bool usage_keeps_too_much(const struct entities *e);
 
-/* Whether the waiting messages of a single cause have filled the state by themselves (Y41). */
+/* Whether the waiting messages of a single cause have filled the state by themselves. */
 bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes, uint64_t fan_out);
 
-/* Whether more waiting messages may become dead letters, which are larger (Y41). */
+/* Whether more waiting messages may become dead letters, which are larger. */
 bool usage_can_take_dead_letters(const struct entities *e);
 
 /* Whether the state stays within its quota with this many bytes more. */
 bool usage_can_take(const struct entities *e, uint64_t bytes);
 
-/* Whether messages from other shards and conversions may no longer add to the state (Y40). */
+/* Whether messages from other shards and conversions may no longer add to the state. */
 bool usage_is_above_three_times(const struct entities *e);
 int32_t usage_refuse(struct entities *e);
 int32_t usage_describe(struct entities *e);

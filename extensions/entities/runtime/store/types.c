@@ -113,7 +113,7 @@ static size_t behaviours_find(const struct lockstep_behaviour *const *all, const
 }
 
 /* Check that a fault can be escalated: each supervisor exists and has a rule for faults, and the chain has no cycle.
- * A chain that is longer than the maximum number of types must repeat one (Y13). */
+ * A chain that is longer than the maximum number of types must repeat one. */
 static bool supervisors_check(const struct lockstep_behaviour *const *all, const struct lockstep_behaviour *behaviour,
                               char *why)
 {

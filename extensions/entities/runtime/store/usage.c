@@ -6,9 +6,7 @@
  *
  * Growth stops in three stages, so that accepted work can finish after new work is rejected. Above the quota,
  * commands of clients may no longer grow the state. Above twice the quota, timers and waiting messages are held
- * back. Above three times the quota, messages from other shards may no longer grow the state.
- *
- * Rules, defined in ../README.md: Y26 quota; Y40 three-levels; Y41 runaway-cause. */
+ * back. Above three times the quota, messages from other shards may no longer grow the state. */
 #include <inttypes.h>
 #include <sys/param.h>
 

@@ -80,7 +80,7 @@ class Status(EntityCase):
         )
         return self.json("status", to=self.nodes.followers(self.nodes.leader())[0].client_endpoint)
 
-    def test_every_node_names_stuck_work_until_it_is_done_and_stays_ready(self):  # O8, O9
+    def test_every_node_names_stuck_work_until_it_is_done_and_stays_ready(self):
         self.nodes = self.cluster(
             machine=pumps(self.directory, 1), sections={**STEADY, "runner": {"stuck_after": "1s"}}
         )
@@ -188,7 +188,7 @@ class Commands(EntityCase):
         )
         self.assertEqual(self.objects("list", "--types")[0]["phases"], ["idle", "running", "done"])
 
-    def test_a_supervisor_decides_about_a_fault(self):  # Y13
+    def test_a_supervisor_decides_about_a_fault(self):
         for key, strategy, level in (("resume", RESUME, 5), ("restart", RESTART, 0)):
             self.lockstep("ask", f"station/{key}", "station", strategy)
             self.lockstep("ask", f"pump/{key}", "set", "level=5")
@@ -197,7 +197,7 @@ class Commands(EntityCase):
             self.assertRegex(error["text"], "it leaks$")
             self.assertIn(f"  idle  level={level} ", self.lockstep("show", f"pump/{key}"))
 
-    def test_a_person_resumes_a_stopped_entity_and_settles_its_dead_letters(self):  # Y14
+    def test_a_person_resumes_a_stopped_entity_and_settles_its_dead_letters(self):
         for words in (("station", STOP), ("set", FAULT), ("set", "level=6")):
             self.lockstep("ask", "station/stop", *words)
         self.assertEqual([entity["address"] for entity in self.objects("list", "--stopped")], ["pump/stop"])
@@ -258,7 +258,7 @@ class Commands(EntityCase):
         )
         self.assertIn("cannot be run", self.lockstep("work", "ends", "--exec", "./missing", code=1))
 
-    def test_a_job_that_returns_to_its_worker_does_not_run_twice(self):  # Y17
+    def test_a_job_that_returns_to_its_worker_does_not_run_twice(self):  # BG2
         self.lockstep("ask", "pump/twice", "service")
         worker = self.held_worker("twice", "--parallel", "2", "--lease", "1h", "--drain")
         [job] = self.objects("jobs", "twice")
@@ -288,7 +288,7 @@ class Commands(EntityCase):
         self.assertEqual(self.output_of(worker).count("-> set level=9\n"), 3)
         self.assertEqual([job["state"] for job in self.objects("jobs", "signal")], ["waiting"])
 
-    def test_a_lease_is_prolonged_until_the_worker_is_ended_by_force(self):  # Y16
+    def test_a_lease_is_prolonged_until_the_worker_is_ended_by_force(self):
         self.lockstep("ask", "pump/lease", "service")
         worker = self.held_worker("lease", "--lease", "1s")
         tail = self.background(self.command("tail", "--from", "1"))
@@ -319,7 +319,7 @@ class Faults(EntityCase):
         self.wait(lambda: metric(node, "snapshot_bytes") > 0)
         self.assertEqual(metric(node, "snapshots_verified_total"), 0)
 
-    def test_a_timer_goes_off_under_the_next_leader_and_not_early(self):  # Y11
+    def test_a_timer_goes_off_under_the_next_leader_and_not_early(self):
         leader = self.start()
         self.lockstep("ask", "pump/2", "run", "ms=3600000")
         begin = time.time()
@@ -359,7 +359,7 @@ class Faults(EntityCase):
         worker = self.background(["prlimit", "--nofile=24", *command], stderr=subprocess.STDOUT)
         self.assertIn("lower --parallel", self.output_of(worker, code=1))
 
-    def test_a_crash_costs_one_message_one_answer_or_one_timer(self):  # X5, Y12
+    def test_a_crash_costs_one_message_one_answer_or_one_timer(self):  # X5, BG1
         self.start(steady=True)
         self.wait_level()
         self.assertEqual(self.json("ask", "pump/1", "set", CRASH, code=5)["error"], "ESKIPPED")
@@ -395,7 +395,7 @@ class Faults(EntityCase):
         self.assertEqual(self.json("work", "1", "--exec", f"echo set {REFUSED}", "--drain")["outcome"], "done")
         self.wait_level()
 
-    def test_a_restored_cluster_keeps_open_jobs_and_gives_new_jobs_new_ids(self):  # Y17
+    def test_a_restored_cluster_keeps_open_jobs_and_gives_new_jobs_new_ids(self):  # BG2
         def offline(*words):
             code, out, errors = process.run([settings.PROGRAM, "backup", *words], seconds=settings.timeout(30))
             self.assertEqual(code, 0, out + errors)

@@ -32,7 +32,7 @@ class Operator(LimitCase):
 
         self.wait(none_is_open, 60)
 
-    def test_failed_jobs_are_listed_retried_and_dropped(self):  # Y16
+    def test_failed_jobs_are_listed_retried_and_dropped(self):
         count = 5000  # more than a page has, and more than one command retries
         self.start()
         self.assertEqual(self.lockstep("jobs"), "no queue has jobs\n")
@@ -69,7 +69,7 @@ class Operator(LimitCase):
         self.assertEqual(self.json("jobs", "--drop", "q", "--confirm", self.nodes.name)["count"], count - 1)
         self.assertEqual((self.queue("q")["jobs"], self.queue("q")["failed"]), (1, 0))
 
-    def test_all_dead_letters_are_sent_again_or_dropped(self):  # Y14
+    def test_all_dead_letters_are_sent_again_or_dropped(self):
         self.start()
         for words in (
             ("station", STOP),
@@ -95,7 +95,7 @@ class Operator(LimitCase):
         )
         self.assertEqual(self.lockstep("dead-letters"), "no dead letters\n")
 
-    def test_the_first_quota_fits_the_memory_and_an_operator_changes_it(self):  # M10, Y26
+    def test_the_first_quota_fits_the_memory_and_an_operator_changes_it(self):  # H12
         node = self.start(sections={"runner": {"memory": "16MiB"}})
         self.assertEqual(self.json("state", "quota")["quota"], 4 << 20)
         self.lockstep("ask", "pump/1", "set")
@@ -115,7 +115,7 @@ class Operator(LimitCase):
         self.assertIn("50 of 50 lines applied", output)
         self.assertNotIn("not applied", output)
 
-    def test_kept_replies_do_not_use_up_the_memory_for_a_snapshot(self):  # X3
+    def test_kept_replies_do_not_use_up_the_memory_for_a_snapshot(self):
         node = self.start(
             nodes=1, machine="kv", sections={"runner": {"memory": "16MiB"}, "storage": {"snapshot_after": "512KiB"}}
         )
@@ -203,7 +203,7 @@ class Secret(LimitCase):
         self.assertEqual(code, 0, out + errors)
         return out + errors
 
-    def test_the_secret_outlives_restore_and_recover_and_is_never_shown(self):  # M10
+    def test_the_secret_outlives_restore_and_recover_and_is_never_shown(self):  # H12
         self.start(directory=f"{self.directory}/other")
         other = self.derived_secret()
         self.nodes.stop()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""DK16 to DK19 on real processes: entities in SSTables, and a backfill that is interrupted in every way."""
+"""Migrations (BG5, BG6) on real processes: entities in SSTables, and a backfill that is interrupted in every way."""
 
 import shutil
 

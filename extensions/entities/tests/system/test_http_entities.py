@@ -110,7 +110,7 @@ class Generated(Http):
 
 
 class Paths(Http):
-    def test_each_refusal_of_the_machine_has_its_status(self):  # HE2
+    def test_each_refusal_of_the_machine_has_its_status(self):  # SV28
         self.begin(sections=STEADY)
         self.node = self.nodes.start().ready()
         self.assertEqual(self.call("POST", "entities/note/../note", {"owner": 1}), (200, {"phase": "open"}))
@@ -157,7 +157,7 @@ class Paths(Http):
         self.output(settings.PROGRAM, "state", "quota", "1KiB", "--to", self.node.client_endpoint)
         self.fails(507, 1007, "quota", "POST", "entities/note/3/note", {"owner": 1})
 
-    def test_a_worker_takes_jobs_and_can_send_back_what_it_has_read(self):  # HE1
+    def test_a_worker_takes_jobs_and_can_send_back_what_it_has_read(self):  # F16
         self.begin(sections=STEADY)
         self.node = self.nodes.start().ready()
         self.assertEqual(self.call("POST", "jobs/reviews/take", Lockstep_Wait="no"), (200, {"jobs": []}))
@@ -209,7 +209,7 @@ class Paths(Http):
             self.fails(403, None, '"write:note"', "POST", "entities/note/1/erase", identity=ann), "not-appended"
         )
 
-    def test_events_and_a_deferred_reply_outlive_the_leader(self):  # HE3, SV4
+    def test_events_and_a_deferred_reply_outlive_the_leader(self):  # SV4
         self.begin(nodes=3, sections=STEADY)
         leader = self.nodes.start().ready()
         self.node, other = self.nodes.followers(leader)

@@ -30,7 +30,7 @@ def enter(node, gate, key):
 
 
 class Failover(EntityCase):
-    def test_every_kind_of_caller_gets_its_reply_though_the_leader_is_killed(self):  # SV16, SV17, C7
+    def test_every_kind_of_caller_gets_its_reply_though_the_leader_is_killed(self):  # SV17, C7
         self.nodes = self.cluster(machine=build(GATES, f"{self.directory}/gates.so"))
         self.nodes.start_steady()
         leader = self.nodes.ready()  # the plain calls below are not repeated

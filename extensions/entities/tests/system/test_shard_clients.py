@@ -177,7 +177,7 @@ class ThreeShards(ShardsCase):
             client.open_watch("watch_events", prefix="box/")
 
     @behaviour
-    def test_a_worker_takes_the_jobs_of_all_shards_and_answers_where_each_job_is_now(self, client):  # Y17
+    def test_a_worker_takes_the_jobs_of_all_shards_and_answers_where_each_job_is_now(self, client):  # BG2
         addresses = [self.place(shard) for shard in (1, 2, 3)]
         for address in addresses:
             client.ask(address=address, message="order", fields={"queue": client.own})
@@ -194,7 +194,7 @@ class ThreeShards(ShardsCase):
             )
 
     @behaviour
-    def test_a_list_has_the_entities_of_all_shards(self, client):  # SH11
+    def test_a_list_has_the_entities_of_all_shards(self, client):
         def listed(**options):
             found = self.another(client, 2).list(page_size=4, **options)
             return [entity["record"]["high"] for entity in found if entity["record"]["high"] in values]

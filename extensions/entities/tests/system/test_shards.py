@@ -530,7 +530,7 @@ class AnyNode(ShardsCase):
             self.answer(node, "POST", f"/v1/jobs/{queue}/{second['id']}/finish")
             self.assertEqual(self.shards.objects("jobs", queue), [])
 
-    def test_requests_follow_their_pending_replies(self):  # SV16, SV18
+    def test_requests_follow_their_pending_replies(self):  # SV18
         with futures.ThreadPoolExecutor() as pool:
             answers = [
                 pool.submit(self.answer, node, "POST", "/v1/entities/box/moving/hold", "{}", {"Idempotency-Key": "k"})
@@ -541,7 +541,7 @@ class AnyNode(ShardsCase):
             self.shards.lockstep("ask", "box/moving", "release")
         self.assertEqual([answer.result()["answer"] for answer in answers], [{"count": 1}] * 4)
 
-    def test_a_retry_gets_the_reply_that_was_given_before_its_bucket_moved(self):  # SV16
+    def test_a_retry_gets_the_reply_that_was_given_before_its_bucket_moved(self):
         request = entities_pb2.AskRequest(address="box/replied", message="hold")
         key = [("idempotency-key", "replied")]
         first = self.all[0].client.entities.Ask.future(request, settings.timeout(60), key)
@@ -656,7 +656,7 @@ class Outages(ShardsCase):
         self.assertEqual([call.code() for call in (*watches, taking, asking)], [grpc.StatusCode.UNAVAILABLE] * 4)
         self.assertEqual(fate(asking), UNKNOWN)
 
-    def test_the_other_shards_learn_the_new_members_of_a_shard(self):  # SH13
+    def test_the_other_shards_learn_the_new_members_of_a_shard(self):
         self.start_shards(1, 1)
         first, cluster = self.shards[1]["n1"], self.shards[2]
         self.answer(first, "POST", "/v1/entities/box/b/add")

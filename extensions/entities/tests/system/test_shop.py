@@ -154,7 +154,7 @@ class Shop(EntityCase):
             f"{len(attempts)} attempts {dict(collections.Counter(attempt[3] for attempt in attempts))}"
         )
 
-    def test_each_order_has_one_right_end_and_one_payment(self):  # Y11, Y16, Y17
+    def test_each_order_has_one_right_end_and_one_payment(self):  # BG2
         self.start(sections={"storage": {"snapshot_after": "4MiB"}})
         begin, size = time.monotonic(), ORDERS // (ROUNDS + 1)
         first, *waves = (range(start, start + size) for start in range(1, ORDERS, size))

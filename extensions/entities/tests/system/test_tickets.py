@@ -38,7 +38,7 @@ class Tickets(Case):
             "PATH": f"{settings.PROGRAM.parent}:{os.environ['PATH']}",
             "PORT": "0",
             "TMPDIR": str(self.temporary),
-            # Every election restarts the lease of a job that never reached its worker (Y16), so stalls must cause none.
+            # Every election restarts the lease of a job that never reached its worker, so stalls must cause none.
             "LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{STEADY_SECONDS}s",
             "LOCKSTEP_TESTING_HEARTBEAT": "60ms",
         }

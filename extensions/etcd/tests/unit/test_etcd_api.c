@@ -181,7 +181,7 @@ static bool waits_for(const char *prefixes)
            (prefixes[0] == 0 || memcmp(buffer_bytes(&etcd.prefixes), prefixes, strlen(prefixes)) == 0);
 }
 
-/* --- ET1, ET2: the store, and bad requests --- */
+/* --- the store, and bad requests --- */
 
 enum { MODEL_KEYS = 24, MODEL_REVISIONS = 400 };
 
@@ -358,7 +358,7 @@ static void disturb_list(void)
     CALL("Compact", "1:%" PRId64, number_of(field_of(response(0), 1), 3));
 }
 
-TEST_LOOP(a_range_without_a_limit_comes_in_parts_of_one_revision, 0, 2) /* ET12 */
+TEST_LOOP(a_range_without_a_limit_comes_in_parts_of_one_revision, 0, 2)
 {
     struct lockstep_wire_field version;
     char expected[32];
@@ -395,7 +395,7 @@ static void free_a_listed_version(void)
     pass_grace();
 }
 
-TEST(a_range_in_parts_fails_only_if_one_of_its_versions_is_freed) /* ET12 */
+TEST(a_range_in_parts_fails_only_if_one_of_its_versions_is_freed)
 {
     for (int i = 0; i < 100; i++) CALL("Put", "1:'k%05d' 2:*70000", i);
     etcd.between_parts = pass_grace;
@@ -460,7 +460,7 @@ TEST(a_limit_or_a_count_does_not_visit_the_range)
     }
 }
 
-/* --- ET3, ET4: watches --- */
+/* --- ET4: watches --- */
 
 TEST(a_step_ends_between_two_revisions)
 {
@@ -608,7 +608,7 @@ TEST(a_quiet_watch_is_notified_of_progress_every_five_seconds)
     ck_assert_str_eq(watch(""), "[1 progress=2]");
 }
 
-/* --- ET5, ET6: compaction and the limits --- */
+/* --- compaction and the limits --- */
 
 TEST(a_compaction_counts_at_once_but_spares_open_watches)
 {
@@ -822,7 +822,7 @@ TEST(an_outage_ends_no_lease_and_an_election_renews_none)
     etcd.direct.time_ns -= 9000 * SECOND_NS; /* an operator rewinds log time */
     direct_tick(&etcd.direct, LOCKSTEP_TICK);
     (void)etcd_inside_wait(&etcd,
-                           6999); /* Y28: the timer waits twice its half second, and only then does the clock go on */
+                           6999); /* BG3: the timer waits twice its half second, and only then does the clock go on */
     ck_assert_int_eq(time_to_live(5), 0);
     (void)etcd_inside_wait(&etcd, 1);
     ck_assert_int_eq(time_to_live(5), -1);
@@ -841,7 +841,7 @@ TEST(many_leases_end_in_bounded_steps_each_in_its_own_revision)
     ck_assert_int_eq(revision(), 1 + 2 * 1200);
 }
 
-TEST_LOOP(a_lease_too_large_for_one_call_expires_in_parts_and_holds_up_no_other, 0, 2) /* ET13, MS17 */
+TEST_LOOP(a_lease_too_large_for_one_call_expires_in_parts_and_holds_up_no_other, 0, 2) /* MS17 */
 {
     enum { KEYS = 1500 };
     etcd.direct.host.first_quota_bytes = 1;
@@ -879,7 +879,7 @@ TEST(a_deletion_of_large_values_copies_only_what_a_call_may_write) /* MS17 */
     ck_assert_int_eq(key_count(), 0);
 }
 
-/* --- ET8, ET9: headers, the node, and incarnations --- */
+/* --- ET9: headers, the node, and incarnations --- */
 
 TEST(only_a_node_query_names_its_member)
 {

@@ -96,7 +96,7 @@ class Upgrades(SqlCase):
         for (table,) in plain.execute("SELECT name FROM sqlite_schema WHERE type = 'table'").fetchall():
             self.assertNotEqual(plain.execute(f'SELECT count(*) FROM "{table}"').fetchone(), (0,), table)
 
-    def test_lost_rows_and_a_rollback_need_confirmation(self):  # SQ6, U16
+    def test_lost_rows_and_a_rollback_need_confirmation(self):  # SQ6
         first = self.version(1, SHOP)
         self.start(first)
         self.lockstep("propose", ROWS)

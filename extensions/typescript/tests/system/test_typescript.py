@@ -261,7 +261,7 @@ class InACluster(Project):
         self.assertNotIn("hash", events)
 
     @full_length_only
-    def test_tables_are_paged_by_every_kind_of_id_and_by_their_cost(self):  # MS20
+    def test_tables_are_paged_by_every_kind_of_id_and_by_their_cost(self):
         source = r"""export const mixed = table<any>(), costly = table<any>();
             const ids = ['', "'7'", '7', '7n', '8', 'a b/\0', '\ud800', 7n, 9n, -1.5, 7, 1e21];
             export const fill = command(() => {

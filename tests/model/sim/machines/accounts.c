@@ -95,7 +95,7 @@ static void account_send(struct lockstep_turn *turn, struct account *account, co
     lockstep_tell(turn, (struct lockstep_address){type, NULL, to}, &deposit_layout, &deposit);
 }
 
-/* Y7. An operator sends dead letters again, in any order. The audit marks those commands: see audit_mark(). */
+/* Deposits arrive in their order. However, an operator sends dead letters again, in any order. The audit marks those commands: see audit_mark(). */
 static void account_check_order(const struct lockstep_turn *turn, struct account *account, uint64_t serial)
 {
     if (serial == 0 || turn->resumed_ns % 2 == 1) return;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_access.c - handshakes, permissions and the audit log of the client port (F1 to F8), with a fake node. */
+/* test_access.c - handshakes, permissions and the audit log of the client port, with a fake node. */
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -364,7 +364,7 @@ TEST(traffic_between_shards_needs_the_permission_shard) /* F3 */
         ck_assert_ptr_nonnull(strstr(client->calls[i].message, "lacks the permission \"shard\""));
 }
 
-TEST(every_request_reaches_the_node_with_the_name_of_its_client) /* Z4, E8 */
+TEST(every_request_reaches_the_node_with_the_name_of_its_client) /* F14, E8 */
 {
     static const enum rpc rpcs[] = {RPC_QUERY, RPC_OPEN_SESSION, RPC_KEEP_ALIVE, RPC_CLOSE_SESSION};
     uint8_t request[32];
@@ -549,7 +549,7 @@ TEST(a_limited_permission_needs_a_machine_of_entities) /* F10 */
     ck_assert_int_eq(call_with_kind(client, 1, RPC_QUERY, KIND_SHOW, "order/1")->status, GRPC_UNAVAILABLE);
 }
 
-TEST(write_allows_the_query_of_a_deferred_reply_and_no_other) /* SV16 */
+TEST(write_allows_the_query_of_a_deferred_reply_and_no_other)
 {
     struct client *client = client_open(&rig, 0);
     limit_ann();
@@ -846,7 +846,7 @@ TEST_LOOP(a_client_whose_certificate_is_no_longer_valid_is_closed_in_every_state
     RIG_RUN_UNTIL(&rig, LIST_EMPTY(&rig.api->connections));
 }
 
-TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6 */
+TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5 */
 {
     struct client *client = client_open(&rig, 0);
     rig_call(client, 1, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
@@ -862,7 +862,7 @@ TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6 */
     ck_assert_ptr_nonnull(strstr(client->calls[1].message, "no longer in our CA file"));
 }
 
-TEST(a_client_is_asked_to_leave_before_its_certificate_expires) /* F6 */
+TEST(a_client_is_asked_to_leave_before_its_certificate_expires)
 {
     const int64_t expires_s = time(NULL) + 3600;
     certificates_add(&certificates,
@@ -878,7 +878,7 @@ TEST(a_client_is_asked_to_leave_before_its_certificate_expires) /* F6 */
 
 /* --- audit --- */
 
-TEST(a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator) /* F8 */
+TEST(a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator)
 {
     struct client *client = client_open(&rig, 0);
     ann.permissions = PERMISSION_OPERATE;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_backlog.c - Z8: stalled clients lose their connections when memory is short, and other clients are served. */
+/* test_backlog.c - stalled clients lose their connections when memory is short, and other clients are served. */
 #include <errno.h>
 #include <netinet/tcp.h>
 #include <string.h>
@@ -146,7 +146,7 @@ static bool is_acknowledged(struct connection *connection)
     return info.tcpi_unacked == 0;
 }
 
-TEST(stalled_connection_makes_way_at_the_connection_limit) /* Z3 */
+TEST(stalled_connection_makes_way_at_the_connection_limit)
 {
     open_with_quota(100);
     rig.api->options.connections_max = 1;
@@ -160,7 +160,7 @@ TEST(stalled_connection_makes_way_at_the_connection_limit) /* Z3 */
     rig_close(&rig);
 }
 
-TEST(short_pause_does_not_cost_a_client_its_place) /* Z3 */
+TEST(short_pause_does_not_cost_a_client_its_place)
 {
     open_with_quota(100);
     const int fd = send_and_stall(stalls[2].request, stalls[2].body_bytes);

@@ -92,7 +92,7 @@ TEST_LOOP(request_that_surely_did_nothing_waits_and_is_sent_again, 0, 3) /* SV4 
     ck_assert(call->ends == 1 && call->status == GRPC_OK && call->messages == 1);
 }
 
-TEST(waiting_ends_with_a_status_that_clients_know) /* SV4, SV5 */
+TEST(waiting_ends_with_a_status_that_clients_know) /* SV4 */
 {
     rig.node.refuse = LOCKSTEP_ENOTLEADER;
     struct client_call *call = start(0, COUNTER "Add", false);
@@ -107,7 +107,7 @@ TEST(waiting_ends_with_a_status_that_clients_know) /* SV4, SV5 */
     ck_assert_int_eq(stream->status, GRPC_UNAVAILABLE);
 }
 
-TEST(command_with_an_unknown_outcome_is_not_sent_again) /* SV5 */
+TEST(command_with_an_unknown_outcome_is_not_sent_again)
 {
     struct client_call *call = start(0, COUNTER "Add", false);
     fake_answer(&rig.node, 1, LOCKSTEP_EUNKNOWN);
@@ -137,7 +137,7 @@ static void expect_key(const char *key)
               !newest()->command.is_traced);
 }
 
-TEST_LOOP(command_with_a_key_is_sent_again_after_an_unknown_outcome, 0, 2) /* SV11 */
+TEST_LOOP(command_with_a_key_is_sent_again_after_an_unknown_outcome, 0, 2) /* E11 */
 {
     struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "xx");
     expect_key("7f3a");
@@ -151,7 +151,7 @@ TEST_LOOP(command_with_a_key_is_sent_again_after_an_unknown_outcome, 0, 2) /* SV
     ck_assert_str_eq(call->outcome, ""); /* never not-appended */
 }
 
-TEST(command_is_not_sent_again_when_its_key_may_be_forgotten) /* SV11 */
+TEST(command_is_not_sent_again_when_its_key_may_be_forgotten) /* E11 */
 {
     struct client_call *call = &client->calls[0];
     const struct grpc_pair key = {slice_of("idempotency-key"), slice_of("7f3a")};
@@ -176,7 +176,7 @@ static const struct {
     {{.error = LOCKSTEP_EREPLIED, .code = GRPC_NOT_FOUND}, GRPC_NOT_FOUND, "no longer kept", "refused"},
 };
 
-/* SV11 */
+/* E11 */
 TEST_LOOP(answer_of_the_table_of_keys_says_what_became_of_the_command, 0, sizeof key_answers / sizeof *key_answers)
 {
     struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "xx");
@@ -189,7 +189,7 @@ TEST_LOOP(answer_of_the_table_of_keys_says_what_became_of_the_command, 0, sizeof
     ck_assert_str_eq(call->outcome, key_answers[_i].outcome);
 }
 
-TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0, 4) /* SV11 */
+TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0, 4) /* E11 */
 {
     struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "xx");
     struct reply reply = rig_reply(_i < 2 ? 0 : LOCKSTEP_OVER_QUOTA, slice_of("over the quota"));
@@ -317,7 +317,7 @@ TEST(precondition_that_does_not_fit_into_the_metadata_is_not_ignored) /* SV27 */
     ck_assert_str_eq(call->outcome, "not-appended");
 }
 
-TEST(key_that_cannot_count_is_refused) /* SV11 */
+TEST(key_that_cannot_count_is_refused) /* E11 */
 {
     static const char session_1[] = "\x11\1\1\1\1\1\1\1\1\x19\1\1\1\1\1\1\1\1",
                       session_of_a_key[] = "\x11\1\1\1\1\1\1\1\x80\x19\1\1\1\1\1\1\1\1";
@@ -343,7 +343,7 @@ TEST(key_that_cannot_count_is_refused) /* SV11 */
     fake_answer(&rig.node, 3, 0);
 }
 
-TEST(path_is_unknown_only_when_the_machine_has_started) /* SV4, SV5 */
+TEST(path_is_unknown_only_when_the_machine_has_started) /* SV4 */
 {
     rig.node.service = NULL;
     rig.node.status.runner.started = false;
@@ -358,7 +358,7 @@ TEST(path_is_unknown_only_when_the_machine_has_started) /* SV4, SV5 */
     ck_assert_int_eq(unknown->status, GRPC_UNIMPLEMENTED);
 }
 
-TEST_LOOP(refusal_ends_a_call_with_the_status_and_text_of_the_machine, 0, 2) /* SV5, SV10 */
+TEST_LOOP(refusal_ends_a_call_with_the_status_and_text_of_the_machine, 0, 2) /* SV10 */
 {
     struct client_call *call = start(0, _i == 0 ? COUNTER "AddEach" : COUNTER "Talk", true);
     const struct reply refusal = {.code = GRPC_NOT_FOUND, .body = (const uint8_t *)"no", .body_bytes = 2};
@@ -545,7 +545,7 @@ TEST(large_response_does_not_stop_the_streams_of_its_connection)
     ck_assert_uint_eq(open_count(), 1);
 }
 
-TEST(stream_gets_a_step_for_its_events_and_once_a_second) /* SV7, SV8 */
+TEST(stream_gets_a_step_for_its_events_and_once_a_second) /* H14 */
 {
     struct step_chunk asleep = {
         .next = STEP_NEXT_AFTER_EVENT, .cursor = {"cursor", 6}, .text = {"a", 1}, .position = 1};
@@ -575,7 +575,7 @@ TEST(stream_gets_a_step_for_its_events_and_once_a_second) /* SV7, SV8 */
     RIG_RUN_UNTIL(&rig, open_count() == 1);
 }
 
-TEST(stream_that_waits_for_many_prefixes_gets_no_step_for_other_events) /* SV7 */
+TEST(stream_that_waits_for_many_prefixes_gets_no_step_for_other_events)
 {
     enum { PREFIXES = 5000 };
     static char names[2 * PREFIXES][16];
@@ -622,7 +622,7 @@ TEST(stream_whose_client_does_not_read_gets_no_step)
     RIG_IDLE_UNTIL(&rig, call->messages == steps && open_count() == 1);
 }
 
-TEST(parts_of_a_response_are_made_as_the_client_reads_and_need_no_leader) /* SV22 */
+TEST(parts_of_a_response_are_made_as_the_client_reads_and_need_no_leader)
 {
     static uint8_t part[STEP_CHUNK_BYTES_MAX] = {0, 0x01, 0xff, 0xff, 0xfb};
     struct step_chunk chunk = {.total_bytes = sizeof part,
@@ -646,7 +646,7 @@ TEST(parts_of_a_response_are_made_as_the_client_reads_and_need_no_leader) /* SV2
     ck_assert_uint_eq(call->ends, 0);
 }
 
-TEST(node_that_stops_completes_a_response_in_parts) /* SV22 */
+TEST(node_that_stops_completes_a_response_in_parts)
 {
     struct client_call *call = start(0, COUNTER "Get", false);
     api_stop(rig.api);
@@ -658,14 +658,14 @@ TEST(node_that_stops_completes_a_response_in_parts) /* SV22 */
     ck_assert_mem_eq(call->last, "all", 3);
 }
 
-TEST_LOOP(part_without_a_next_step_or_in_a_stream_is_corrupt, 0, 2) /* SV22 */
+TEST_LOOP(part_without_a_next_step_or_in_a_stream_is_corrupt, 0, 2)
 {
     struct client_call *call = start(0, _i == 0 ? COUNTER "Get" : COUNTER "Follow", false);
     give((struct step_chunk){.rest_bytes = 2, .next = _i == 0 ? STEP_NEXT_NONE : STEP_NEXT_AT_ONCE});
     ck_assert_int_eq(call->status, GRPC_INTERNAL);
 }
 
-TEST(chunks_of_a_machine_that_starts_again_are_replaced) /* SV9 */
+TEST(chunks_of_a_machine_that_starts_again_are_replaced) /* H15 */
 {
     struct client_call *call = start(0, COUNTER "Get", false);
     give((struct step_chunk){.total_bytes = 9, .responses = {"\0\0\0\0\4ol", 7}});
@@ -680,7 +680,7 @@ TEST(chunks_of_a_machine_that_starts_again_are_replaced) /* SV9 */
     ck_assert_int_eq(call->status, GRPC_INTERNAL);
 }
 
-TEST(postponed_step_is_asked_for_again_without_a_limit_of_time) /* SV21 */
+TEST(postponed_step_is_asked_for_again_without_a_limit_of_time)
 {
     struct client_call *call = start(0, COUNTER "Get", false);
     struct step step;
@@ -694,7 +694,7 @@ TEST(postponed_step_is_asked_for_again_without_a_limit_of_time) /* SV21 */
     ck_assert(call->ends == 1 && call->status == GRPC_OK && call->messages == 1);
 }
 
-TEST(response_beyond_the_memory_of_its_client_costs_one_error) /* SV9 */
+TEST(response_beyond_the_memory_of_its_client_costs_one_error) /* H15 */
 {
     enum { TOTAL_BYTES = 8 << 20 };
     struct client_call *call = start(0, COUNTER "Get", false);
@@ -764,7 +764,7 @@ static const char *reflected(uint32_t ask, const char *what)
     return names;
 }
 
-TEST(reflection_gives_the_machines_files_with_their_imports) /* SV12 */
+TEST(reflection_gives_the_machines_files_with_their_imports)
 {
     enum { FILE_NAMED = 3, SYMBOL = 4, SERVICES = 7 };
     static const uint8_t unserved[] = "\x32\x08\n\x06Unused";
@@ -807,7 +807,7 @@ TEST(reflection_never_defines_a_moved_symbol_twice)
     ck_assert_str_eq(reflected(SYMBOL, "lockstep.v1.Admin"), "lockstep/v1/lockstep.proto ");
 }
 
-TEST(health_follows_the_services_of_the_active_version) /* SV12 */
+TEST(health_follows_the_services_of_the_active_version)
 {
     enum { SERVING = 1, NOT_SERVING = 2, SERVICE_UNKNOWN = 3 };
     static const char counter[] = "\n\x0ftest.v1.Counter", other[] = "\n\x0etest.v1.Counte";

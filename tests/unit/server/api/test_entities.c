@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_entities.c - entities and jobs by HTTP/1.1 (HE1 to HE3): the translation, and HTTP calls with a fake node and a real history. */
+/* test_entities.c - entities and jobs by HTTP/1.1 (F16, SV28): the translation, and HTTP calls with a fake node and a real history. */
 #include <stdio.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -125,7 +125,7 @@ static int translate(const char *line, const char *body, struct resource *ret, s
     return status;
 }
 
-TEST_LOOP(no_part_of_a_url_becomes_another_verb_type_or_field, 0, sizeof requests / sizeof *requests) /* HE1 */
+TEST_LOOP(no_part_of_a_url_becomes_another_verb_type_or_field, 0, sizeof requests / sizeof *requests) /* F16 */
 {
     char why[WHY_BYTES] = "";
     struct resource resource;
@@ -138,7 +138,7 @@ TEST_LOOP(no_part_of_a_url_becomes_another_verb_type_or_field, 0, sizeof request
     buffer_close(&bytes);
 }
 
-TEST_LOOP(part_of_a_request_that_cannot_be_served_is_refused, 0, sizeof refusals / sizeof *refusals) /* HE1 */
+TEST_LOOP(part_of_a_request_that_cannot_be_served_is_refused, 0, sizeof refusals / sizeof *refusals) /* F16 */
 {
     char why[WHY_BYTES];
     struct buffer bytes;
@@ -289,7 +289,7 @@ TEST_LOOP(request_waits_for_a_leader, 0, 2) /* SV4 */
     EXPECT("\r\n\r\n{\"phase\":\"placed\"}\n");
 }
 
-TEST(message_that_finds_no_leader_surely_did_nothing) /* HE2 */
+TEST(message_that_finds_no_leader_surely_did_nothing) /* SV28 */
 {
     rig.node.refuse = LOCKSTEP_ENOTLEADER;
     put(PLACE(""));
@@ -297,7 +297,7 @@ TEST(message_that_finds_no_leader_surely_did_nothing) /* HE2 */
     ck_assert(has_come("HTTP/1.1 503"));
 }
 
-TEST(message_with_an_unknown_outcome_is_repeated_only_with_a_key) /* SV11 */
+TEST(message_with_an_unknown_outcome_is_repeated_only_with_a_key) /* E11 */
 {
     put(PLACE(KEY));
     fail_next(LOCKSTEP_EUNKNOWN);
@@ -311,7 +311,7 @@ TEST(message_with_an_unknown_outcome_is_repeated_only_with_a_key) /* SV11 */
     ck_assert(has_come("HTTP/1.1 504") && rig.node.asked_count == rig.node.answered_count);
 }
 
-TEST(refusal_has_its_code_and_a_repetition_is_marked) /* HE2, SV11 */
+TEST(refusal_has_its_code_and_a_repetition_is_marked) /* SV28, E11 */
 {
     struct reply reply = rig_reply(LOCKSTEP_OVER_QUOTA, ENCODED((struct pb_error){.message = W("too much")}));
     reply.is_repeated = true;
@@ -347,7 +347,7 @@ TEST(worker_waits_for_a_job_and_renews_it)
     ck_assert(has_come("HTTP/1.1 200"));
 }
 
-TEST(refused_repetition_leaves_the_outcome_unknown) /* HE2 */
+TEST(refused_repetition_leaves_the_outcome_unknown) /* SV28 */
 {
     put(PLACE(KEY));
     rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
@@ -428,7 +428,7 @@ TEST(gap_is_told_but_a_passing_error_lets_an_event_source_try_again) /* W1 */
     ck_assert(has_come("HTTP/1.1 200") && has_come("event: error\ndata: {"));
 }
 
-TEST(event_source_tries_again_at_a_node_whose_machine_has_not_started) /* HE3 */
+TEST(event_source_tries_again_at_a_node_whose_machine_has_not_started)
 {
     rig.node.status.runner.started = false;
     put(RESUME("10-0"));
@@ -438,7 +438,7 @@ TEST(event_source_tries_again_at_a_node_whose_machine_has_not_started) /* HE3 */
 }
 
 /* A client can delay the sending of the state. A certificate that expires meanwhile must find a call to end. */
-TEST(stream_has_a_call_while_its_state_is_unsent) /* F6 */
+TEST(stream_has_a_call_while_its_state_is_unsent)
 {
     put(REQUEST("GET /v1/events/order/42", ""));
     show_next(NULL, 0);
@@ -453,7 +453,7 @@ static void forget_all_but_the_end(void)
     rig_step(&rig);
 }
 
-TEST(client_that_does_not_read_holds_one_batch_and_is_told_of_its_gap) /* W5 */
+TEST(client_that_does_not_read_holds_one_batch_and_is_told_of_its_gap)
 {
     static char content[4000];
     memset(content, '1', sizeof content);

@@ -55,7 +55,7 @@ TEST(an_answer_of_several_writes_is_complete_before_the_next_begins_or_the_conne
     rig_close(&rig);
 }
 
-TEST(the_page_comes_with_its_policy) /* O5 */
+TEST(the_page_comes_with_its_policy) /* F17 */
 {
     ports_set_up();
     answer_has(GET("/"), "\r\nContent-Security-Policy: default-src 'none'; connect-src 'self'; ");
@@ -75,7 +75,7 @@ TEST(an_answer_without_space_is_an_error_and_never_truncated)
     rig_close(&rig);
 }
 
-TEST(history_wraps_around_and_an_unknown_since_gets_all_rows) /* O4 */
+TEST(history_wraps_around_and_an_unknown_since_gets_all_rows)
 {
     static const struct overview_row rows[OVERVIEW_ROWS_MAX] = {
         {.commands = 3}, [598] = {.commands = 1}, {.commands = 2}};
@@ -89,7 +89,7 @@ TEST(history_wraps_around_and_an_unknown_since_gets_all_rows) /* O4 */
     rig_close(&rig);
 }
 
-TEST(a_parameter_a_body_or_a_method_that_is_not_served_is_refused) /* SV20 */
+TEST(a_parameter_a_body_or_a_method_that_is_not_served_is_refused)
 {
     static const char *const requests[] = {
         GET("/metrics?name=a"),     GET("/status.json?since=0&a"), GET("/status.json?ever_since=1"),
@@ -101,7 +101,7 @@ TEST(a_parameter_a_body_or_a_method_that_is_not_served_is_refused) /* SV20 */
     rig_close(&rig);
 }
 
-TEST_LOOP(a_loopback_port_tells_a_public_name_nothing, 0, 2) /* O5 */
+TEST_LOOP(a_loopback_port_tells_a_public_name_nothing, 0, 2) /* F17 */
 {
     ports_set_up();
     rig.port = _i == 0 ? client_port : monitor_port;
@@ -110,7 +110,7 @@ TEST_LOOP(a_loopback_port_tells_a_public_name_nothing, 0, 2) /* O5 */
     rig_close(&rig);
 }
 
-TEST(the_monitor_port_speaks_neither_grpc_nor_tls) /* O6 */
+TEST(the_monitor_port_speaks_neither_grpc_nor_tls)
 {
     ports_set_up();
     answer_has("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "HTTP/1.1 505");
@@ -118,7 +118,7 @@ TEST(the_monitor_port_speaks_neither_grpc_nor_tls) /* O6 */
     rig_close(&rig);
 }
 
-TEST(probes_are_answered_when_clients_have_all_connections_and_memory) /* O6 */
+TEST(probes_are_answered_when_clients_have_all_connections_and_memory)
 {
     ports_set_up();
     const struct client *client = only_client_open();
@@ -128,7 +128,7 @@ TEST(probes_are_answered_when_clients_have_all_connections_and_memory) /* O6 */
     rig_close(&rig);
 }
 
-TEST(unidentified_connections_on_the_monitor_port_keep_neither_probes_nor_clients_out) /* O6 */
+TEST(unidentified_connections_on_the_monitor_port_keep_neither_probes_nor_clients_out)
 {
     int fds[2 * API_MONITOR_CONNECTIONS_MAX];
     ports_set_up();
@@ -146,7 +146,7 @@ TEST(unidentified_connections_on_the_monitor_port_keep_neither_probes_nor_client
     rig_close(&rig);
 }
 
-TEST(a_flood_from_another_host_does_not_disconnect_a_slow_probe) /* O6 */
+TEST(a_flood_from_another_host_does_not_disconnect_a_slow_probe)
 {
     int fds[2 * API_MONITOR_CONNECTIONS_MAX];
     char answer[16] = "";
@@ -204,7 +204,7 @@ TEST(a_copy_of_a_shard_does_not_reveal_the_original_shards) /* SH14 */
     rig_close(&rig);
 }
 
-TEST(a_link_leads_to_the_monitor_port_if_others_can_reach_it) /* O6 */
+TEST(a_link_leads_to_the_monitor_port_if_others_can_reach_it)
 {
     static const struct {
         const char *client, *monitor, *page;

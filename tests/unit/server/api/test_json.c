@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_json.c - the life of calls by HTTP/1.1 (SV13, SV14), over real sockets, with a fake node. */
+/* test_json.c - the life of calls by HTTP/1.1 (SV14), over real sockets, with a fake node. */
 #include <errno.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -213,7 +213,7 @@ static int begin_long(void)
     return fd;
 }
 
-TEST(a_long_body_counts_for_its_client) /* SV13, F11 */
+TEST(a_long_body_counts_for_its_client) /* F11 */
 {
     int fd = begin_long();
     answer_next();

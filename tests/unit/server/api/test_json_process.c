@@ -111,7 +111,7 @@ TEST(json_follows_the_conventions_of_grpc_gateway)
     }
 }
 
-TEST(the_spelling_of_json_does_not_change_the_message) /* SV11 */
+TEST(the_spelling_of_json_does_not_change_the_message) /* E11 */
 {
     static const char *const spellings[] = {
         "{\"lease_id\":5,\"color\":\"RED\",\"numbers\":[1,2]}",

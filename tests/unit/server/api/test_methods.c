@@ -114,7 +114,7 @@ TEST(pending_reply_of_the_longest_address_fits_into_the_trailers) /* SV17 */
     rig_expect_error(call, GRPC_DEADLINE_EXCEEDED, "pending", error);
 }
 
-TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0, 2) /* SV11 */
+TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0, 2) /* E11 */
 {
     struct reply reply =
         _i == 0 ? rig_reply(0, slice_of("")) : rig_reply(7, ENCODED((struct pb_error){.message = slice_of("why")}));
@@ -125,7 +125,7 @@ TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0
     ck_assert_str_eq(call->message, _i == 0 ? "" : CALL_REPEATED_REFUSAL "why");
 }
 
-TEST(key_of_an_ask_may_be_brief_and_the_calls_of_a_worker_have_none) /* SV11 */
+TEST(key_of_an_ask_may_be_brief_and_the_calls_of_a_worker_have_none) /* E11 */
 {
     const struct key_id id = key_id_of(NULL, "k", 1);
     for (unsigned is_brief = 0; is_brief < 2; is_brief++) {
@@ -141,7 +141,7 @@ TEST(key_of_an_ask_may_be_brief_and_the_calls_of_a_worker_have_none) /* SV11 */
     }
 }
 
-TEST(errors_of_the_node_have_statuses_that_any_client_repeats) /* SV4, SV5 */
+TEST(errors_of_the_node_have_statuses_that_any_client_repeats) /* SV4 */
 {
     const struct client_call *call = start(KIND_ASK, PLACE, 0, NULL);
     reply_to(KIND_ASK, (struct reply){.error = LOCKSTEP_EUNKNOWN});
@@ -169,7 +169,7 @@ TEST(take_that_may_not_wait_is_a_single_command)
     expect_response(call, slice_of(""));
 }
 
-TEST(take_waits_without_commands_until_its_queue_has_a_job) /* SV7 */
+TEST(take_waits_without_commands_until_its_queue_has_a_job)
 {
     const struct client_call *call = start(KIND_TAKE, TAKE, 0, NULL);
     answer_look(0);

@@ -119,7 +119,7 @@ TEST(streams_leave_space_for_the_same_clients_unary_calls)
     rig_close(&rig);
 }
 
-TEST_LOOP(streams_yield_only_while_another_client_asks, 0, 2) /* Z6 */
+TEST_LOOP(streams_yield_only_while_another_client_asks, 0, 2)
 {
     set_up();
     rig.api->quotas.limits[QUOTA_COMMANDS] = 8;
@@ -186,7 +186,7 @@ TEST(a_named_connection_leaves_the_quota_of_its_address)
     rig_close(&rig);
 }
 
-TEST(unidentified_connections_get_half_of_the_time_however_many_addresses_they_have) /* Z2 */
+TEST(unidentified_connections_get_half_of_the_time_however_many_addresses_they_have)
 {
     int fds[30];
     int64_t spent_ns[2] = {0, 0};
@@ -219,7 +219,7 @@ int malloc_trim(size_t pad)
     return 1;
 }
 
-TEST(memory_of_a_burst_goes_back_to_the_system_while_the_streams_stay_open) /* Z7 */
+TEST(memory_of_a_burst_goes_back_to_the_system_while_the_streams_stay_open)
 {
     static void *blocks[2000];
     set_up();
@@ -240,7 +240,7 @@ TEST(memory_of_a_burst_goes_back_to_the_system_while_the_streams_stay_open) /* Z
     rig_close(&rig);
 }
 
-TEST(memory_that_is_used_every_second_stays_in_the_pool) /* Z7 */
+TEST(memory_that_is_used_every_second_stays_in_the_pool)
 {
     struct pool pool;
     struct pool_budget budget = {.pool = &pool, .bytes_max = 1 << 20};

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_replies.c - calls that wait for a deferred reply (SV16, SV17), with a fake node and a real history. */
+/* test_replies.c - calls that wait for a deferred reply (SV17), with a fake node and a real history. */
 #include <stdio.h>
 #include <unistd.h>
 
@@ -119,7 +119,7 @@ static void expect_given_up(const struct client_call *call, enum grpc_status sta
     ck_assert_msg(strstr(call->message, words) != NULL, "%s", call->message);
 }
 
-TEST(call_sleeps_until_its_own_event_and_reads_after_its_command) /* SV16 */
+TEST(call_sleeps_until_its_own_event_and_reads_after_its_command)
 {
     struct client_call *call = defer(0);
     add_event(".reply/70");
@@ -141,7 +141,7 @@ TEST(call_sleeps_until_its_own_event_and_reads_after_its_command) /* SV16 */
     ck_assert_uint_eq(rig.api->methods.count + rig.api->methods.waiting + rig.api->watchers.count, 0);
 }
 
-TEST(event_that_came_before_the_pending_answer_is_not_missed) /* SV7 */
+TEST(event_that_came_before_the_pending_answer_is_not_missed)
 {
     start(&client->calls[0]);
     rig_settle(&rig);
@@ -151,7 +151,7 @@ TEST(event_that_came_before_the_pending_answer_is_not_missed) /* SV7 */
     ck_assert_uint_eq(open_count(), 1);
 }
 
-TEST(repeated_command_asks_for_its_reply_before_it_sleeps) /* SV16 */
+TEST(repeated_command_asks_for_its_reply_before_it_sleeps)
 {
     struct reply repeated = rig_reply(LOCKSTEP_PENDING, PENDING);
     repeated.index = INDEX;
@@ -188,7 +188,7 @@ TEST(query_waits_like_a_command)
     expect_held(method);
 }
 
-TEST(call_asks_again_whenever_its_event_may_be_lost) /* SV7 */
+TEST(call_asks_again_whenever_its_event_may_be_lost)
 {
     struct client_call *call = defer(0);
     topics_rewind(topics, 100); /* a snapshot was installed */
@@ -307,7 +307,7 @@ TEST(call_beyond_the_quota_or_the_watchers_is_told_that_its_command_was_applied)
     ck_assert_uint_eq(defer(3)->ends, 0);
 }
 
-TEST(many_calls_that_wake_together_leave_the_queries_to_other_clients) /* SV16 */
+TEST(many_calls_that_wake_together_leave_the_queries_to_other_clients)
 {
     enum { CALLS = 1000 };
     struct client_call *calls = &client->calls[0]; /* counts for all */

@@ -173,7 +173,7 @@ static void propose_ends(struct reply outcome)
     rig_settle(&rig);
 }
 
-TEST(sessions_are_commands_of_their_own_kind) /* M1 */
+TEST(sessions_are_commands_of_their_own_kind) /* E10 */
 {
     set_up();
     rig_call(client, 0, LOCKSTEP "OpenSession", "", 0, false);
@@ -418,7 +418,7 @@ TEST(a_query_of_little_time_has_half_of_it_to_wait)
     rig_close(&rig);
 }
 
-TEST(locate_tells_what_the_node_knows_but_no_peer_address) /* K4 */
+TEST(locate_tells_what_the_node_knows_but_no_peer_address)
 {
     set_up();
     rig_call(client, 0, "/lockstep.v1.Lockstep/Locate", "", 0, false);

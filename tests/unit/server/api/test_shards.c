@@ -277,7 +277,7 @@ TEST(client_may_leave_while_its_call_is_at_the_owner)
 }
 
 /* _i: 0 = the owner answers; 1 = it freezes */
-TEST_LOOP(slow_read_runs_once_for_as_long_as_its_owner_is_serving, 0, 2) /* C11 */
+TEST_LOOP(slow_read_runs_once_for_as_long_as_its_owner_is_serving, 0, 2)
 {
     owner->node.status.ready = true;
     const struct client_call *call = start(pb_method_of(KIND_READ)->path, PLACE, 60000, NULL);
@@ -309,7 +309,7 @@ static const struct client_call *defer(uint64_t timeout_ms)
     return call;
 }
 
-TEST(deferred_reply_waits_at_the_owner) /* SV16, SV18 */
+TEST(deferred_reply_waits_at_the_owner) /* SV18 */
 {
     const struct client_call *call = defer(0);
     run_for(200);
@@ -549,7 +549,7 @@ TEST_LOOP(watch_of_a_type_ends_if_it_lacks_events_of_a_shard_that_is_gone, 0, 2)
         change(near, call, "a");
 }
 
-TEST(watch_whose_client_does_not_read_is_closed_upstream_and_misses_nothing) /* SV18, W5 */
+TEST(watch_whose_client_does_not_read_is_closed_upstream_and_misses_nothing) /* SV18 */
 {
     static char record[7000];
     const struct client_call *call = watch("order/1", "");

@@ -321,7 +321,7 @@ TEST(each_outcome_of_a_message_is_told)
     rig_close(&rig);
 }
 
-TEST(what_a_session_answers_is_a_result_and_the_stream_goes_on) /* M1 */
+TEST(what_a_session_answers_is_a_result_and_the_stream_goes_on) /* E10 */
 {
     set_up();
     send_commands(1, 4);

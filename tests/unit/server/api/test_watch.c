@@ -71,7 +71,7 @@ TEST(wrong_request_is_refused)
     ck_assert_uint_eq(watch(client, 3, 1024, CLUSTER_ID, 2)->messages, 1);
 }
 
-TEST(watcher_without_events_hears_of_progress_until_the_node_is_isolated) /* W6 */
+TEST(watcher_without_events_hears_of_progress_until_the_node_is_isolated)
 {
     struct client_call *call = watch(client_open(&rig, 0), 0, 2, 0, 0);
     unsigned before = call->messages;
@@ -87,7 +87,7 @@ TEST(watcher_without_events_hears_of_progress_until_the_node_is_isolated) /* W6 
     ck_assert_int_eq(call->status, GRPC_UNAVAILABLE);
 }
 
-TEST(stall_of_the_node_ends_no_watch) /* W6 */
+TEST(stall_of_the_node_ends_no_watch)
 {
     struct client_call *call = watch(client_open(&rig, 0), 0, 1, 0, 0);
     rig.node.view.is_current = false;
@@ -99,7 +99,7 @@ TEST(stall_of_the_node_ends_no_watch) /* W6 */
     ck_assert_uint_eq(call->ends, 0);
 }
 
-TEST(client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap) /* W5 */
+TEST(client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap)
 {
     struct client *slow = client_open(&rig, 0);
     struct client_call *slow_call = watch(slow, 0, 1, 0, 0), *call = watch(client_open(&rig, 1), 0, 1, 0, 0);
@@ -117,7 +117,7 @@ TEST(client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap) /* W5
     ck_assert_uint_eq(call->ends, 0);
 }
 
-TEST(watchers_share_the_budget_of_an_iteration) /* W5 */
+TEST(watchers_share_the_budget_of_an_iteration)
 {
     struct client *client = client_open(&rig, 0);
     for (unsigned i = 0; i < CLIENT_CALLS_MAX; i++) watch(client, i, 1, 0, 0);
@@ -130,7 +130,7 @@ TEST(watchers_share_the_budget_of_an_iteration) /* W5 */
     ck_assert_int_eq(client->calls[0].status, GRPC_UNAVAILABLE);
 }
 
-TEST(watcher_that_does_not_read_for_a_while_is_not_disconnected_by_other_events) /* W7 */
+TEST(watcher_that_does_not_read_for_a_while_is_not_disconnected_by_other_events)
 {
     struct client *slow = client_open(&rig, 0);
     struct client_call *call = watch(slow, 0, 1, 0, 0);
@@ -144,7 +144,7 @@ TEST(watcher_that_does_not_read_for_a_while_is_not_disconnected_by_other_events)
     ck_assert_uint_eq(call->ends, 0);
 }
 
-TEST(old_bookmark_is_answered_only_if_no_event_was_lost) /* W1, W7 */
+TEST(old_bookmark_is_answered_only_if_no_event_was_lost) /* W1 */
 {
     add_events(1);
     add_named_events(2 * CAPACITY / EVENT_BYTES, 1);

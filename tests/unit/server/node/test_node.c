@@ -592,7 +592,7 @@ TEST(cancelled_queries_leave_their_space_to_others)
     cluster_close(cluster);
 }
 
-TEST(machine_does_not_run_a_query_that_was_cancelled_in_its_queue) /* H8 */
+TEST(machine_does_not_run_a_query_that_was_cancelled_in_its_queue)
 {
     struct cluster *cluster = start(1, 38);
     uint32_t place;

@@ -93,7 +93,7 @@ TEST(reader_gets_each_event_once_or_is_told_of_the_gap) /* W1 */
     ck_assert(gaps > 0 && events > gaps);
 }
 
-TEST(history_that_grows_keeps_its_events_and_its_cursors) /* W10 */
+TEST(history_that_grows_keeps_its_events_and_its_cursors)
 {
     while (history_newest(history) < 4000) add_command(history_newest(history) + 1);
     struct history_cursor cursor = {.position = history_oldest(history, false)};

@@ -120,7 +120,7 @@ static void readers_settle(void)
 #define expect_events(reader, count)                                                                                   \
     ck_assert_int_eq((reader)->error != 0 ? (reader)->error : (int)(reader)->events, count)
 
-TEST(only_the_subscribers_of_an_event_are_woken) /* W5 */
+TEST(only_the_subscribers_of_an_event_are_woken)
 {
     struct reader *exact = reader_begin(0, "order/7", true, next), *prefix = reader_begin(1, "order/79", false, next);
     readers_settle();
@@ -130,7 +130,7 @@ TEST(only_the_subscribers_of_an_event_are_woken) /* W5 */
     expect_events(prefix, 11);
 }
 
-TEST(event_survives_a_command_that_overwrites_the_history) /* W7 */
+TEST(event_survives_a_command_that_overwrites_the_history)
 {
     struct reader *reader = reader_begin(0, "order/7", true, next), *quiet = reader_begin(1, "cart/", false, next);
     readers_settle();
@@ -146,7 +146,7 @@ TEST(event_survives_a_command_that_overwrites_the_history) /* W7 */
     ck_assert_uint_eq(quiet->subscriber.cursor.position, 2);
 }
 
-TEST_LOOP(topic_forgets_what_a_starting_machine_writes_anew, 0, 2) /* W4 */
+TEST_LOOP(topic_forgets_what_a_starting_machine_writes_anew, 0, 2)
 {
     struct reader *reader = reader_begin(0, "order/7", true, next);
     readers_settle();
@@ -159,7 +159,7 @@ TEST_LOOP(topic_forgets_what_a_starting_machine_writes_anew, 0, 2) /* W4 */
     expect_events(reader, _i == 0 ? 0 : LOCKSTEP_EGONE);
 }
 
-TEST_LOOP(topic_waits_a_minute_for_its_subscriber_to_come_back, 0, 2) /* W7 */
+TEST_LOOP(topic_waits_a_minute_for_its_subscriber_to_come_back, 0, 2)
 {
     const struct event_place bookmark = next;
     topics_unsubscribe(topics, &reader_begin(0, "order/7", true, bookmark)->subscriber);
@@ -188,7 +188,7 @@ TEST(unused_topics_are_limited_and_push_out_no_used_topic)
     expect_events(second, 0);
 }
 
-TEST(largest_topics_lose_their_events_first) /* W7 */
+TEST(largest_topics_lose_their_events_first)
 {
     enum { LARGE = 2 * TOPICS_BYTES_MAX / TOPIC_BYTES_MAX };
     char name[NAME_BYTES];
@@ -208,7 +208,7 @@ TEST(largest_topics_lose_their_events_first) /* W7 */
     ck_assert_uint_le(kept, TOPICS_BYTES_MAX >> 20);
 }
 
-TEST(old_bookmarks_share_a_search_in_the_names) /* W5, W7 */
+TEST(old_bookmarks_share_a_search_in_the_names)
 {
     char name[NAME_BYTES];
     emit_event("cart/0", 10);
@@ -226,7 +226,7 @@ TEST(old_bookmarks_share_a_search_in_the_names) /* W5, W7 */
     ck_assert_int_lt(spent_bytes, 2 * CAPACITY);
 }
 
-TEST(later_bookmarks_do_not_slow_a_search_down) /* W5 */
+TEST(later_bookmarks_do_not_slow_a_search_down)
 {
     emit_others(200);
     const struct event_place later = next;
@@ -238,7 +238,7 @@ TEST(later_bookmarks_do_not_slow_a_search_down) /* W5 */
     ck_assert_int_lt(spent_bytes, 2 * CAPACITY);
 }
 
-TEST(each_matching_topic_counts_as_work) /* W5 */
+TEST(each_matching_topic_counts_as_work)
 {
     reader_begin(0, "a", false, next);
     reader_begin(1, "ab", false, next);
@@ -302,7 +302,7 @@ static void model_restart_reader(struct random *random, unsigned index)
     reader_begin(index, prefix, random_chance(random, 1, 2), (struct event_place){next.position - back, 0});
 }
 
-TEST(subscriber_gets_each_event_once_or_is_told_of_the_gap) /* W1, W4 */
+TEST(subscriber_gets_each_event_once_or_is_told_of_the_gap) /* W1 */
 {
     enum { READERS = 12 };
     struct random random;
@@ -383,7 +383,7 @@ static log_position ring_first_position(const void *context)
     return 1;
 }
 
-TEST_LOOP(outcome_is_completed_from_the_ring_or_is_a_gap, 0, 4) /* W1, W9, X1 */
+TEST_LOOP(outcome_is_completed_from_the_ring_or_is_a_gap, 0, 4) /* W1, X1 */
 {
     static const struct outcome_record outcomes[] = {
         {{.position = 1}, 7, ENTRY_HEADER_BYTES, 4},

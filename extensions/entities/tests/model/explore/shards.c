@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shards.c - explores a model of SH2 to SH5 and SH7: three shards, and two buckets that move and send each other messages.
+/* shards.c - explores a model of SH2, SH3 and SH7: three shards, and two buckets that move and send each other messages.
  * Each command that a relay could ever have read may arrive at any later time, any number of times, or never.
  * This is not the real code. Each function names the code in runtime that it stands for; change both together.
  * README.md lists the rules and the model's simplifications. */

@@ -141,7 +141,7 @@ TEST(a_request_for_another_shards_bucket_is_redirected_and_changes_nothing) /* S
     ck_assert_int_eq(rig_send(1, "> purse/0 pay {}"), LOCKSTEP_MOVED);
 }
 
-TEST(a_message_within_a_shard_is_handled_at_once_and_one_to_another_shard_waits_for_a_relay) /* SH4 */
+TEST(a_message_within_a_shard_is_handled_at_once_and_one_to_another_shard_waits_for_a_relay)
 {
     rig.holds_relays = true;
     OK(PAY(0, 2, WAY_PLAIN));
@@ -180,7 +180,7 @@ TEST(a_repeated_batch_is_handled_once_and_a_message_after_a_gap_is_not_handled) 
     ck_assert_int_eq(cents_of(1), 10);
 }
 
-TEST(a_message_does_not_overtake_the_outbox_when_its_receiver_has_moved_here) /* SH4 */
+TEST(a_message_does_not_overtake_the_outbox_when_its_receiver_has_moved_here)
 {
     rig.holds_relays = true;
     OK(PAY(0, 1, WAY_PLAIN));
@@ -195,7 +195,7 @@ TEST(a_message_does_not_overtake_the_outbox_when_its_receiver_has_moved_here) /*
     ck_assert_int_eq(rig_number("mistakes"), 0);
 }
 
-TEST(a_cycle_of_messages_between_shards_ends_in_a_dead_letter_at_the_limit_of_one_cluster) /* Y39 */
+TEST(a_cycle_of_messages_between_shards_ends_in_a_dead_letter_at_the_limit_of_one_cluster)
 {
     for (uint32_t i = 0; i < 2; i++) OK(rig_send(i, "! .limits {\"messages\":200}"));
     OK(rig_send(0, "> purse/0 ball {}"));
@@ -205,7 +205,7 @@ TEST(a_cycle_of_messages_between_shards_ends_in_a_dead_letter_at_the_limit_of_on
     ck_assert_int_eq(number_at(0, ".usage", "dead_letters") + number_at(1, ".usage", "dead_letters"), 1);
 }
 
-TEST(a_message_that_breaks_the_machine_becomes_a_dead_letter_and_the_others_arrive) /* SH5 */
+TEST(a_message_that_breaks_the_machine_becomes_a_dead_letter_and_the_others_arrive)
 {
     rig.has_poison = true;
     OK(PAY(0, 1, WAY_PLAIN));
@@ -220,7 +220,7 @@ TEST(a_message_that_breaks_the_machine_becomes_a_dead_letter_and_the_others_arri
     ck_assert_int_eq(number_at(1, ".usage", "dead_letters"), 0);
 }
 
-TEST(shards_whose_outboxes_fill_their_quotas_refuse_clients_and_still_deliver_to_each_other) /* SH6 */
+TEST(shards_whose_outboxes_fill_their_quotas_refuse_clients_and_still_deliver_to_each_other)
 {
     uint32_t made[2] = {0};
     rig.holds_relays = true;
@@ -235,7 +235,7 @@ TEST(shards_whose_outboxes_fill_their_quotas_refuse_clients_and_still_deliver_to
     ck_assert_int_eq(cents_of(1), 0);
 }
 
-TEST(a_shard_far_above_its_quota_leaves_growing_messages_in_the_senders_outbox) /* SH6 */
+TEST(a_shard_far_above_its_quota_leaves_growing_messages_in_the_senders_outbox)
 {
     OK(rig_route(0, 0, "> purse/1 fill {\"count\":1000}"));
     OK(rig_send(1, "! .limits {\"quota\":%" PRId64 "}", number_at(1, ".usage", "bytes") / 4));
@@ -247,7 +247,7 @@ TEST(a_shard_far_above_its_quota_leaves_growing_messages_in_the_senders_outbox) 
     ck_assert_int_eq(number_at(1, ".usage", "jobs"), 1);
 }
 
-TEST(a_cycle_that_grows_until_the_shards_are_full_ends_in_dead_letters) /* SH6 */
+TEST(a_cycle_that_grows_until_the_shards_are_full_ends_in_dead_letters)
 {
     for (uint32_t i = 0; i < 2; i++) OK(rig_send(i, "! .limits {\"quota\":400000}"));
     OK(rig_send(0, "> purse/0 rumour {}"));
@@ -257,7 +257,7 @@ TEST(a_cycle_that_grows_until_the_shards_are_full_ends_in_dead_letters) /* SH6 *
 }
 
 /* A node checks the permission that a method's row names, and no other request reaches the method's code. */
-TEST(a_client_cannot_act_as_a_relay_and_a_relay_not_as_an_operator) /* SH5 */
+TEST(a_client_cannot_act_as_a_relay_and_a_relay_not_as_an_operator)
 {
     for (uint32_t kind = KIND_GET_SECRET; kind <= KIND_FENCE; kind++)
         ck_assert_int_eq(pb_method_of(kind)->permission,
@@ -402,7 +402,7 @@ TEST(an_old_offer_does_not_bring_a_bucket_back) /* SH7 */
     ck_assert_int_eq(cents_of(0), -5);
 }
 
-TEST(a_bucket_that_moves_while_a_page_is_gathered_is_listed_once) /* SH11 */
+TEST(a_bucket_that_moves_while_a_page_is_gathered_is_listed_once)
 {
     OK(rig_send(0, "> pad/0 pad {}"));
     ck_assert_int_eq(rig_send(0, "? .list pad {\"by\":\"n\"}"), LOCKSTEP_MOVED);
@@ -414,7 +414,7 @@ TEST(a_bucket_that_moves_while_a_page_is_gathered_is_listed_once) /* SH11 */
     free(query);
 }
 
-TEST(a_list_works_while_only_some_shards_have_an_index) /* SH11 */
+TEST(a_list_works_while_only_some_shards_have_an_index)
 {
     ck_assert(rig_upgrade(1, 2));
     OK(rig_route(0, 0, "? .list pad"));
@@ -446,7 +446,7 @@ TEST(an_upgrade_cancels_the_timers_of_a_moving_bucket_too)
     ck_assert_int_eq(number_at(1, ".usage", "dead_letters"), 0);
 }
 
-TEST(a_bucket_leaves_only_after_a_rewind_has_reached_its_timers) /* Y42 */
+TEST(a_bucket_leaves_only_after_a_rewind_has_reached_its_timers)
 {
     ck_assert(rig_upgrade(0, 4) && rig_upgrade(1, 4));
     char address[32];
@@ -467,7 +467,7 @@ TEST(a_bucket_leaves_only_after_a_rewind_has_reached_its_timers) /* Y42 */
     ck_assert_uint_lt(rig_response()->show_response.entity.timer_ns, LOCKSTEP_HOURS(1));
 }
 
-TEST(a_start_does_not_visit_the_pairs_whose_messages_are_confirmed) /* DK16 */
+TEST(a_start_does_not_visit_the_pairs_whose_messages_are_confirmed)
 {
     for (uint32_t from = 2; from < PURSES; from++) OK(PAY(from, 1, WAY_PLAIN));
     rig_settle();
@@ -721,7 +721,7 @@ static int32_t publish(uint32_t cluster, const char *endpoints)
     return rig_call(cluster, KIND_PUBLISH, &(struct pb_endpoints){slice_of(endpoints)});
 }
 
-TEST(a_shard_that_nobody_can_reach_publishes_its_members_and_the_others_learn_them) /* SH13 */
+TEST(a_shard_that_nobody_can_reach_publishes_its_members_and_the_others_learn_them)
 {
     rig_add(2);
     strcpy(rig.clusters[1].endpoints, "d1");
@@ -739,7 +739,7 @@ TEST(a_shard_that_nobody_can_reach_publishes_its_members_and_the_others_learn_th
     ck_assert_int_eq(group_rebalance(rig_group()), 0);
 }
 
-TEST(only_changed_members_get_a_new_version_and_an_older_map_does_not_undo_it) /* SH13 */
+TEST(only_changed_members_get_a_new_version_and_an_older_map_does_not_undo_it)
 {
     static struct step older;
     const uint64_t version = record_at(1, 2).version;
@@ -757,7 +757,7 @@ TEST(only_changed_members_get_a_new_version_and_an_older_map_does_not_undo_it) /
     ck_assert_uint_eq(record.cluster_id, rig.clusters[1].cluster_id);
 }
 
-TEST(a_restored_copy_of_a_shard_publishes_nothing_and_its_map_says_that_it_is_fenced) /* SH13, SH14 */
+TEST(a_restored_copy_of_a_shard_publishes_nothing_and_its_map_says_that_it_is_fenced) /* SH14 */
 {
     backup_restore(2, backup_take(1));
     ck_assert_int_eq(publish(2, "c2"), LOCKSTEP_FENCED);
@@ -1021,7 +1021,7 @@ static void send_a_garbled_command(void)
     buffer_close(&text);
 }
 
-TEST(a_page_so_far_that_is_too_large_is_refused) /* SH11 */
+TEST(a_page_so_far_that_is_too_large_is_refused)
 {
     static char record[LOCKSTEP_REPLY_BYTES_MAX];
     char covered[BUCKETS / 8] = {0};

@@ -162,7 +162,7 @@ static void world_run(unsigned steps)
 
 /* --- checks at the end --- */
 
-/* Y18, SH11: the pages of a list, while buckets move. Returns the number of lines. */
+/* Y18: the pages of a list, while buckets move. Returns the number of lines. */
 static uint32_t check_list(const char *arguments, const char *field)
 {
     static bool is_listed[PURSES][PADS];

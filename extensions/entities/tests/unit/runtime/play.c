@@ -160,7 +160,7 @@ static void step_ramble(const char *id, size_t bytes)
     print_reply();
 }
 
-/* Y29: a query that is limited to a type shows no line about another type. The replies of handlers begin with a phase, and
+/* F18: a query that is limited to a type shows no line about another type. The replies of handlers begin with a phase, and
  * name no type. */
 static void check_target(struct slice query)
 {

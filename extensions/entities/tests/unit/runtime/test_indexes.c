@@ -130,7 +130,7 @@ static char *ask(const char *query)
     return (char *)version->machine.reply;
 }
 
-/* --- the model: a scan, and the order as README.md words it (Y38) --- */
+/* --- the model: a scan, and the order as README.md words it --- */
 
 struct item {
     char phase[8], values[COUNT_OF(columns)][TEXT_BYTES];
@@ -258,7 +258,7 @@ static int question_ask(struct question *q, uint64_t count, struct item *ret)
     return listed;
 }
 
-/* Y37, Y38 */
+/* Y37: an index lists the same entities as a scan, in the index's order. */
 static void check_a_list(void)
 {
     static struct item expected[KEYS], page[KEYS];
@@ -470,7 +470,7 @@ TEST(the_longest_text_and_key_fit_into_a_cursor)
     direct_close(&version->machine);
 }
 
-TEST(building_an_index_counts_as_progress) /* X9 */
+TEST(building_an_index_counts_as_progress)
 {
     size_t bytes;
     open_with("");

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_migrations.c - upgrades that convert entities when they are read, and finish in the background (DK17 to DK19).
+/* test_migrations.c - upgrades that convert entities when they are read, and finish in the background (BG5, BG6).
  * The limit `turns` makes a few entities count as many. upgrades.txt has the rules for matching fields. */
 #include <stdarg.h>
 #include <stdlib.h>
@@ -173,7 +173,7 @@ TEST(an_upgrade_visits_no_entity_and_the_backfill_announces_each_once)
     check_events(1);
 }
 
-TEST(removing_an_undeclared_field_from_many_entities_is_announced) /* U16 */
+TEST(removing_an_undeclared_field_from_many_entities_is_announced)
 {
     UPGRADE(wider, .dropped = NULL);
     ck_assert_str_eq(version->machine.warning, "");
@@ -392,7 +392,7 @@ static int seat_hold_until(struct lockstep_turn *turn, void *record, const void 
 }
 
 /* The second run has another rewind during the pass of the first. */
-TEST_LOOP(a_large_rewind_takes_steps_and_spares_the_timers_that_are_set_meanwhile, 0, 2) /* Y42 */
+TEST_LOOP(a_large_rewind_takes_steps_and_spares_the_timers_that_are_set_meanwhile, 0, 2)
 {
     enum { MANY = 10000 };
     static const struct lockstep_rule rules[] = {

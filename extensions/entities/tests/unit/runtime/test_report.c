@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* O8: the figures that the machine gives to its node. */
+/* The figures that the machine gives to its node. */
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
@@ -163,7 +163,7 @@ static void begin_slabs(void)
     begin(&slabs);
 }
 
-TEST(small_messages_wait_when_a_command_has_added_8_mib) /* Y5 */
+TEST(small_messages_wait_when_a_command_has_added_8_mib)
 {
     begin_slabs();
     ck_assert_int_eq(say("slab/0 spread {\"count\":1000}"), 0);
@@ -172,7 +172,7 @@ TEST(small_messages_wait_when_a_command_has_added_8_mib) /* Y5 */
     ck_assert_msg(entities > 500 && entities < 600, "%s", machine.reply);
 }
 
-TEST(messages_wait_when_a_command_has_overwritten_32_mib) /* Y5 */
+TEST(messages_wait_when_a_command_has_overwritten_32_mib)
 {
     begin_slabs();
     for (int i = 0; i <= 2500; i++) ck_assert_int_eq(say("slab/%d spread {}", i), 0);

@@ -197,7 +197,7 @@ static uint64_t count_pending_at(uint64_t time_ns)
     return strtoull(strchr(strstr((char *)machine.reply, "pending_replies"), ':') + 1, NULL, 10);
 }
 
-TEST(a_large_rewind_spares_the_replies_that_are_deferred_meanwhile) /* Y42 */
+TEST(a_large_rewind_spares_the_replies_that_are_deferred_meanwhile)
 {
     machine.time_ns = LOCKSTEP_SECONDS(5000);
     let_cats_act(5000, "defer");

@@ -17,7 +17,7 @@ TEST_LOOP(transcript_is_true, 0, sizeof names / sizeof names[0])
     transcript_check(NULL, TRANSCRIPTS, names[_i]);
 }
 
-TEST(a_job_remembers_its_last_64_takers) /* Y30 */
+TEST(a_job_remembers_its_last_64_takers) /* BG4 */
 {
     char steps[4096], *results;
     size_t bytes;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_backfills.c - a managed state machine's backfill on whole simulated nodes (DK18). The state machine's
+/* test_backfills.c - a managed state machine's backfill on whole simulated nodes. The state machine's
  * invariant says that each migration takes effect once per row, and that the index equals a scan. */
 #include "kit/sim/host/sim_disk.h"
 #include "proto/api/methods.h"

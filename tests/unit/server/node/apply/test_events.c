@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_events.c - W1 to W10 on whole simulated nodes. Each node has a watcher of the events from position 1. */
+/* test_events.c - events for watchers (W1 to W3) on whole simulated nodes. Each node has a watcher of the events from position 1. */
 #include "tests/unit/server/node/machines.h"
 
 static struct watcher {
@@ -67,7 +67,7 @@ static int commands_read(unsigned i)
 
 TEST_FIXTURE(NULL, finish);
 
-TEST(command_is_kept_only_in_the_log) /* W9 */
+TEST(command_is_kept_only_in_the_log)
 {
     /* The history holds about 190 whole commands, or 1,250 outcomes. The ring holds about 950 commands, and LMDB fewer. */
     begin_with((struct cluster_options){.nodes = 1, .events_bytes = 128 << 10});
@@ -83,7 +83,7 @@ TEST(command_is_kept_only_in_the_log) /* W9 */
     ck_assert_int_eq(recorded_error(0, history_oldest(history, true)), 0);
 }
 
-TEST_LOOP(command_that_has_left_the_ring_comes_from_lmdb_also_after_a_replay, 0, 2) /* W9 */
+TEST_LOOP(command_that_has_left_the_ring_comes_from_lmdb_also_after_a_replay, 0, 2)
 {
     begin_watching((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
     propose_many(cluster, 0, 1100, 10);
@@ -95,7 +95,7 @@ TEST_LOOP(command_that_has_left_the_ring_comes_from_lmdb_also_after_a_replay, 0,
     ck_assert_uint_eq(cluster_log_readers(cluster, 0), 0);
 }
 
-TEST(watcher_pays_for_each_entry_from_lmdb_but_the_first_even_if_it_wants_no_command) /* W5 */
+TEST(watcher_pays_for_each_entry_from_lmdb_but_the_first_even_if_it_wants_no_command)
 {
     enum { ENTRY_COMMANDS_COUNT = 100 };
     begin_watching((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
@@ -111,7 +111,7 @@ TEST(watcher_pays_for_each_entry_from_lmdb_but_the_first_even_if_it_wants_no_com
     ck_assert_uint_eq(cursor.position, 2 + ENTRY_COMMANDS_COUNT);
 }
 
-TEST_LOOP(history_is_small_until_any_member_has_had_a_watcher, 0, 2) /* W10 */
+TEST_LOOP(history_is_small_until_any_member_has_had_a_watcher, 0, 2)
 {
     enum { EVENT_BYTES = 64 << 10, COMMANDS = 2 * TOPICS_UNWATCHED_BYTES / EVENT_BYTES };
     begin_with((struct cluster_options){.events_bytes = 16 << 20, .event_padding_bytes = EVENT_BYTES});
@@ -134,7 +134,7 @@ TEST(repeated_command_has_no_events) /* W1 */
     ck_assert_int_eq(recorded_error(follower, 4), LOCKSTEP_EREPLIED);
 }
 
-TEST(follower_shows_an_event_without_waiting_for_a_heartbeat) /* W8 */
+TEST(follower_shows_an_event_without_waiting_for_a_heartbeat)
 {
     begin_watching((struct cluster_options){.nodes = 3});
     const uint64_t heartbeat_ns = node_options_of(cluster_node(cluster, leader))->heartbeat_ns;
@@ -147,7 +147,7 @@ TEST(follower_shows_an_event_without_waiting_for_a_heartbeat) /* W8 */
     }
 }
 
-TEST(refusal_by_a_key_is_not_shown_as_the_machines) /* SV11 */
+TEST(refusal_by_a_key_is_not_shown_as_the_machines) /* E11 */
 {
     const struct key_id key = key_id_of("", "7f3a", 4);
     begin_watching((struct cluster_options){.nodes = 3});
@@ -168,7 +168,7 @@ TEST(event_of_a_command_that_hangs_is_not_seen) /* W2 */
     ck_assert(!watchers[leader].is_current);
 }
 
-TEST(skipped_command_has_no_events) /* W2, W4 */
+TEST(skipped_command_has_no_events) /* W2 */
 {
     begin_watching((struct cluster_options){.nodes = 3});
     fault_everywhere(apply_crashes);
@@ -206,7 +206,7 @@ TEST_LOOP(member_that_missed_a_skip_shows_no_event_of_that_command, 0, 2) /* W3 
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(watchers[i].count, 2 * 901);
 }
 
-TEST(history_outlives_the_process_of_the_machine) /* W4 */
+TEST(history_outlives_the_process_of_the_machine)
 {
     begin_watching((struct cluster_options){.nodes = 3});
     fill_log();
@@ -220,7 +220,7 @@ TEST(history_outlives_the_process_of_the_machine) /* W4 */
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(watchers[i].count, 2 * 1502);
 }
 
-TEST(upgrade_leaves_no_gap) /* W4 */
+TEST(upgrade_leaves_no_gap)
 {
     begin_watching((struct cluster_options){.nodes = 3});
     propose_to(0);
@@ -230,7 +230,7 @@ TEST(upgrade_leaves_no_gap) /* W4 */
     expect_seen("1.1.2.");
 }
 
-TEST(version_that_takes_over_within_an_entry_leaves_no_gap) /* W4 */
+TEST(version_that_takes_over_within_an_entry_leaves_no_gap)
 {
     begin_watching((struct cluster_options){.stops_on_fault = true});
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
@@ -241,7 +241,7 @@ TEST(version_that_takes_over_within_an_entry_leaves_no_gap) /* W4 */
     expect_seen("1.1.2.2.");
 }
 
-TEST(installed_snapshot_is_a_gap_that_another_member_fills) /* W1, W4, W6 */
+TEST(installed_snapshot_is_a_gap_that_another_member_fills) /* W1 */
 {
     begin_watching((struct cluster_options){.nodes = 3});
     isolate(other, true);
@@ -259,7 +259,7 @@ TEST(installed_snapshot_is_a_gap_that_another_member_fills) /* W1, W4, W6 */
     ck_assert_uint_eq(watchers[follower].count, 2 * 1900);
 }
 
-TEST(replica_that_differed_forgets_its_events) /* W4 */
+TEST(replica_that_differed_forgets_its_events)
 {
     begin_watching((struct cluster_options){.nodes = 3});
     cluster_machine_skew(cluster, other, 1);

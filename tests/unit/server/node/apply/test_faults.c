@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_faults.c - X1 to X9 on whole simulated nodes. Unless a test opens a session, the faulty command has
+/* test_faults.c - faults of the state machine on whole simulated nodes. Unless a test opens a session, the faulty command has
  * position 2. */
 #include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
@@ -20,7 +20,7 @@ static const struct cluster_options layouts[] = {
 
 TEST_FIXTURE(NULL, finish);
 
-TEST_LOOP(command_that_crashes_every_replica_costs_one_error, 0, ROWS(layouts)) /* X3, X5 */
+TEST_LOOP(command_that_crashes_every_replica_costs_one_error, 0, ROWS(layouts)) /* X5 */
 {
     begin_with(layouts[_i]);
     fault_everywhere(apply_crashes);
@@ -146,7 +146,7 @@ TEST(repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_minute)
     ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, plain, leader, true)).error, LOCKSTEP_ESKIPPED);
 }
 
-TEST(a_request_that_broke_the_machine_is_refused_only_to_its_own_client) /* X7, X8 */
+TEST(a_request_that_broke_the_machine_is_refused_only_to_its_own_client) /* X7 */
 {
     begin();
     fault_everywhere(apply_crashes);
@@ -163,7 +163,7 @@ TEST(a_request_that_broke_the_machine_is_refused_only_to_its_own_client) /* X7, 
     ck_assert_int_eq(answer_of(cluster_query_with(cluster, leader, &query, false)), 0);
 }
 
-TEST(large_query_fails_when_its_process_ends_after_the_first_chunk) /* SV21 */
+TEST(large_query_fails_when_its_process_ends_after_the_first_chunk)
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_QUERY, .how = CLUSTER_LOOPS, .times = 1});
@@ -189,7 +189,7 @@ TEST(repaired_version_gets_the_same_bytes_at_once) /* X7 */
                      PROPOSAL_WAITING);
 }
 
-TEST(endless_loop_costs_one_error_after_two_call_timeouts_and_no_session) /* X7, X9 */
+TEST(endless_loop_costs_one_error_after_two_call_timeouts_and_no_session) /* X7 */
 {
     begin();
     uint64_t session = session_open();
@@ -204,7 +204,7 @@ TEST(endless_loop_costs_one_error_after_two_call_timeouts_and_no_session) /* X7,
     expect_healthy(CLUSTER_V1);
 }
 
-TEST(call_timeout_counts_from_the_last_progress) /* X9, MS11 */
+TEST(call_timeout_counts_from_the_last_progress)
 {
     begin_with((struct cluster_options){.nodes = 1});
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
@@ -218,7 +218,7 @@ TEST(call_timeout_counts_from_the_last_progress) /* X9, MS11 */
 }
 
 /* _i: 0 = the timeout is shorter than the 5 s after which every call is reported; 1 = it is longer */
-TEST_LOOP(status_names_a_command_that_outlasts_the_call_timeout, 0, 2) /* X9, DK15 */
+TEST_LOOP(status_names_a_command_that_outlasts_the_call_timeout, 0, 2)
 {
     const unsigned timeout_s = _i == 0 ? 2 : 8;
     begin_with((struct cluster_options){.nodes = 1});
@@ -675,7 +675,7 @@ TEST(upgrade_that_is_appended_after_a_faulty_command_begins_at_that_command) /* 
 
 /* --- faults of some replicas --- */
 
-TEST(client_does_not_notice_a_single_crash) /* X3 */
+TEST(client_does_not_notice_a_single_crash)
 {
     begin();
     for (unsigned round = 0; round < 6; round++) {
@@ -689,7 +689,7 @@ TEST(client_does_not_notice_a_single_crash) /* X3 */
 }
 
 /* _i: bit 0 = the leader crashes; bit 1 = a follower crashes */
-TEST_LOOP(replica_that_always_crashes_takes_the_state_of_a_member_that_has_applied_the_command, 1, 4) /* D3, X4 */
+TEST_LOOP(replica_that_always_crashes_takes_the_state_of_a_member_that_has_applied_the_command, 1, 4) /* X4 */
 {
     begin();
     uint32_t faulty = cluster_propose_to(cluster, leader, CLUSTER_FAULTY, session_open(), 1);
@@ -709,7 +709,7 @@ TEST_LOOP(replica_that_always_crashes_takes_the_state_of_a_member_that_has_appli
 }
 
 /* _i: the state transfer 0 = finds the disk full; 1 = hangs while it reads the state */
-TEST_LOOP(install_of_the_leader_replaces_a_state_transfer, 0, 2) /* D3 */
+TEST_LOOP(install_of_the_leader_replaces_a_state_transfer, 0, 2)
 {
     begin();
     cluster_machine_fault(cluster, follower, apply_crashes);
@@ -738,7 +738,7 @@ TEST_LOOP(install_of_the_leader_replaces_a_state_transfer, 0, 2) /* D3 */
 /* --- other calls --- */
 
 /* _i: bit 0 = restore(), and not open(); bit 1 = on all replicas */
-TEST_LOOP(replica_whose_machine_does_not_start_halts_and_votes, 0, 4) /* X3, X4 */
+TEST_LOOP(replica_whose_machine_does_not_start_halts_and_votes, 0, 4) /* X4 */
 {
     struct cluster_fault fault = {.call = _i & 1 ? CALL_RESTORE : CALL_OPEN};
     begin();
@@ -765,7 +765,7 @@ static const struct {
     {{.call = CALL_SNAPSHOT, .in_writer = true}, "failed twice in a snapshot call"},
 };
 
-TEST_LOOP(machine_goes_on_without_a_hash_or_a_snapshot_call_that_fails, 0, ROWS(optional_calls)) /* X8 */
+TEST_LOOP(machine_goes_on_without_a_hash_or_a_snapshot_call_that_fails, 0, ROWS(optional_calls))
 {
     begin();
     cluster_machine_fault(cluster, leader, optional_calls[_i].fault);
@@ -778,7 +778,7 @@ TEST_LOOP(machine_goes_on_without_a_hash_or_a_snapshot_call_that_fails, 0, ROWS(
     ck_assert_uint_eq(status_of(cluster, leader).counters.state_differs, 0);
 }
 
-TEST(slow_snapshot_is_a_warning_and_is_not_blamed_for_a_crash_in_apply) /* X8, X9 */
+TEST(slow_snapshot_is_a_warning_and_is_not_blamed_for_a_crash_in_apply)
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .in_writer = true, .how = CLUSTER_LOOPS});
@@ -792,7 +792,7 @@ TEST(slow_snapshot_is_a_warning_and_is_not_blamed_for_a_crash_in_apply) /* X8, X
     expect_healthy(CLUSTER_V1);
 }
 
-TEST(query_that_crashes_fails_alone_and_is_refused_for_a_minute) /* X8 */
+TEST(query_that_crashes_fails_alone_and_is_refused_for_a_minute)
 {
     const struct node_query query = {CLUSTER_FAULTY_QUERY};
     begin();

@@ -97,7 +97,7 @@ static void corrupt_table(unsigned i)
 
 /* --- flushes and compaction --- */
 
-TEST(a_state_below_the_memtable_size_has_no_sstable) /* DK3 */
+TEST(a_state_below_the_memtable_size_has_no_sstable)
 {
     begin_with((struct cluster_options){.nodes = 1, .memtable_bytes = 1 << 20});
     write_some(200);
@@ -209,7 +209,7 @@ static void set_snapshot_age(uint64_t age_ns)
     }
 }
 
-TEST_LOOP(an_idle_cluster_erases_its_last_deletions_and_then_rests, 0, 2) /* N1, DK8 */
+TEST_LOOP(an_idle_cluster_erases_its_last_deletions_and_then_rests, 0, 2) /* DK8 */
 {
     const uint64_t age_ns = 5 * SECOND;
     const bool has_tables = _i;
@@ -231,7 +231,7 @@ TEST_LOOP(an_idle_cluster_erases_its_last_deletions_and_then_rests, 0, 2) /* N1,
     expect_healthy(CLUSTER_V1);
 }
 
-TEST(one_clock_that_is_far_ahead_erases_no_log) /* N1 */
+TEST(one_clock_that_is_far_ahead_erases_no_log)
 {
     begin_on_disk(3);
     set_snapshot_age(HOUR);
@@ -287,7 +287,7 @@ TEST(a_crashed_state_machine_replays_only_the_log_after_the_last_flush)
 
 /* --- write stalls and full disks --- */
 
-TEST(commands_wait_for_a_slow_flush_without_a_call_timeout) /* DK9 */
+TEST(commands_wait_for_a_slow_flush_without_a_call_timeout)
 {
     begin_on_disk(1);
     sim_host_block(host_of(0), NODE_SNAPSHOTS, MINUTE);
@@ -301,7 +301,7 @@ TEST(commands_wait_for_a_slow_flush_without_a_call_timeout) /* DK9 */
     ck_assert_uint_eq(status_of(cluster, 0).counters.machine_faults, 0);
 }
 
-TEST(a_leader_without_space_for_a_flush_keeps_its_memtable_and_hands_over) /* DK3, X10 */
+TEST(a_leader_without_space_for_a_flush_keeps_its_memtable_and_hands_over)
 {
     begin_on_disk(3);
     cluster_files_full(cluster, leader, true);
@@ -316,7 +316,7 @@ TEST(a_leader_without_space_for_a_flush_keeps_its_memtable_and_hands_over) /* DK
     ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 0);
 }
 
-TEST(a_leader_that_alone_stalls_for_its_disk_says_so_and_hands_over) /* DK9, X10 */
+TEST(a_leader_that_alone_stalls_for_its_disk_says_so_and_hands_over)
 {
     begin_on_disk(3);
     host_of(leader)->slow.table_bytes_per_second = 2 * MEMTABLE_BYTES;
@@ -332,7 +332,7 @@ TEST(a_leader_that_alone_stalls_for_its_disk_says_so_and_hands_over) /* DK9, X10
 }
 
 /* Under a sustained load, the members' compactions are in different phases, so they stall at different times. */
-TEST(a_leader_that_stalls_stays_if_its_followers_have_stalled_lately) /* DK9, X10 */
+TEST(a_leader_that_stalls_stays_if_its_followers_have_stalled_lately)
 {
     begin_on_disk(3);
     for (unsigned i = 0; i < node_count; i++) sim_host_block(host_of(i), NODE_SNAPSHOTS, 2 * SECOND);
@@ -347,7 +347,7 @@ TEST(a_leader_that_stalls_stays_if_its_followers_have_stalled_lately) /* DK9, X1
     expect_words(warnings_of(leader), "flushes and compaction cannot keep up");
 }
 
-TEST_LOOP(a_leader_whose_flush_never_ends_hands_over_to_a_follower_that_has_stalled, 0, 2) /* DK9, X10 */
+TEST_LOOP(a_leader_whose_flush_never_ends_hands_over_to_a_follower_that_has_stalled, 0, 2)
 {
     begin_on_disk(3);
     for (unsigned i = 0; i < node_count; i++) sim_host_block(host_of(i), NODE_SNAPSHOTS, 2 * SECOND);
@@ -364,7 +364,7 @@ TEST_LOOP(a_leader_whose_flush_never_ends_hands_over_to_a_follower_that_has_stal
     expect_words(warnings_of(leader), "write stall");
 }
 
-TEST(write_stalls_on_all_members_do_not_excuse_a_leader_whose_reads_hang) /* X10 */
+TEST(write_stalls_on_all_members_do_not_excuse_a_leader_whose_reads_hang)
 {
     begin_on_disk(3);
     sim_host_block(host_of(leader), NODE_CONTROL, HOUR);
@@ -657,7 +657,7 @@ TEST(a_small_compaction_gives_way_before_flushes_take_the_space_for_a_full_one) 
     expect_healthy(CLUSTER_V1);
 }
 
-TEST(flushes_wait_while_the_manifest_is_full) /* DK9 */
+TEST(flushes_wait_while_the_manifest_is_full)
 {
     begin_on_disk(1);
     struct storage_snapshot_thread *snapshots = &cluster_node(cluster, 0)->storage->snapshots;
@@ -672,7 +672,7 @@ TEST(flushes_wait_while_the_manifest_is_full) /* DK9 */
     expect_healthy(CLUSTER_V1);
 }
 
-TEST(a_full_manifest_gets_free_slots_before_a_full_compaction_begins) /* DK9 */
+TEST(a_full_manifest_gets_free_slots_before_a_full_compaction_begins)
 {
     begin_on_disk(1);
     struct storage *storage = cluster_node(cluster, 0)->storage;
@@ -689,7 +689,7 @@ TEST(a_full_manifest_gets_free_slots_before_a_full_compaction_begins) /* DK9 */
         ck_assert_uint_le(storage->snapshots.compactions[i].inputs.count, MANIFEST_TABLES_MAX / 2);
 }
 
-TEST_LOOP(a_flush_waits_for_more_of_a_compaction_if_slots_or_space_are_scarce, 0, 4) /* DK9 */
+TEST_LOOP(a_flush_waits_for_more_of_a_compaction_if_slots_or_space_are_scarce, 0, 4)
 {
     static const struct {
         uint64_t tables, spare_percent, due_percent; /* percent of the compaction's input, of which 1 is flushed */
@@ -752,7 +752,7 @@ static void spill_key(struct storage *storage, struct manifest *pin, uint32_t ke
     ck_assert_int_eq(storage_snapshot_end(storage, false), 0);
 }
 
-TEST_LOOP(any_number_of_spills_fits_in_a_manifest, 0, 2) /* DK32 */
+TEST_LOOP(any_number_of_spills_fits_in_a_manifest, 0, 2)
 {
     begin_on_disk(1);
     struct storage *storage = cluster_node(cluster, 0)->storage;
@@ -781,7 +781,7 @@ TEST_LOOP(any_number_of_spills_fits_in_a_manifest, 0, 2) /* DK32 */
 
 /* --- upgrades and skips --- */
 
-TEST(an_upgrade_passes_on_only_the_memtable) /* DK13 */
+TEST(an_upgrade_passes_on_only_the_memtable)
 {
     begin_on_disk(3);
     propose_many(cluster, leader, 30, 5);
@@ -794,7 +794,7 @@ TEST(an_upgrade_passes_on_only_the_memtable) /* DK13 */
     expect_healthy(CLUSTER_V2);
 }
 
-TEST(a_replica_flushes_while_it_catches_up_with_an_upgrade) /* DK9 */
+TEST(a_replica_flushes_while_it_catches_up_with_an_upgrade)
 {
     begin_on_disk(3);
     cluster_kill(cluster, follower);
@@ -807,7 +807,7 @@ TEST(a_replica_flushes_while_it_catches_up_with_an_upgrade) /* DK9 */
     ck_assert_uint_gt(tables_of(follower).flushes, 4);
 }
 
-TEST(the_memtable_grows_between_a_command_and_its_skip) /* DK9, X6 */
+TEST(the_memtable_grows_between_a_command_and_its_skip) /* X6 */
 {
     begin_on_disk(1);
     fault_everywhere(apply_crashes);
@@ -1013,7 +1013,7 @@ TEST_LOOP(a_state_transfer_replaces_a_corrupt_table, 0, CORRUPTIONS) /* DK30 */
 
 /* --- a cold page cache --- */
 
-TEST_LOOP(a_start_reads_the_tables_ahead_up_to_half_of_the_memory, 0, 2) /* DK15 */
+TEST_LOOP(a_start_reads_the_tables_ahead_up_to_half_of_the_memory, 0, 2)
 {
     begin_on_disk(1);
     restart_with(0, CLUSTER_V1, false);
@@ -1042,7 +1042,7 @@ TEST_LOOP(evicted_tables_are_read_ahead_again_if_they_all_fit, 0, 2)
         ck_assert_uint_eq(ahead->read_bytes, 0);
 }
 
-TEST(the_status_says_when_the_state_machine_mostly_waits_for_the_disk) /* DK15 */
+TEST(the_status_says_when_the_state_machine_mostly_waits_for_the_disk)
 {
     begin_on_disk(1);
     host_of(0)->has_cold_cache = true;

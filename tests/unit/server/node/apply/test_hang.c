@@ -19,7 +19,7 @@ static raft_index commit_of(struct cluster *cluster, unsigned node)
     return status.raft.commit;
 }
 
-TEST(a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_stopped) /* M4 */
+TEST(a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_stopped)
 {
     for (unsigned leads = 0; leads < 2; leads++) { /* on a follower, on the leader */
         struct cluster *cluster = cluster_open(&(struct cluster_options){
@@ -46,7 +46,7 @@ TEST(a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_stopped)
     }
 }
 
-TEST_LOOP(a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied_the_command, 1, 3) /* X9 */
+TEST_LOOP(a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied_the_command, 1, 3)
 {
     struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(0x4b)});
     unsigned leader = leader_of(cluster), able = (leader + (unsigned)_i) % 3;
@@ -71,7 +71,7 @@ TEST_LOOP(a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied_
     cluster_close(cluster);
 }
 
-TEST(a_host_that_was_paused_does_not_blame_its_machine) /* X9 */
+TEST(a_host_that_was_paused_does_not_blame_its_machine)
 {
     struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 1, .seed = unit_seed(0x4c)});
     cluster_machine_hang(cluster, leader_of(cluster), true);
@@ -88,7 +88,7 @@ TEST(a_host_that_was_paused_does_not_blame_its_machine) /* X9 */
     cluster_close(cluster);
 }
 
-TEST(a_command_that_needs_six_seconds_everywhere_is_answered) /* X9 */
+TEST(a_command_that_needs_six_seconds_everywhere_is_answered)
 {
     struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(0x4d)});
     cluster_propose(cluster, leader_of(cluster), false);
@@ -125,7 +125,7 @@ static bool is_serving(struct cluster *cluster, unsigned i)
     return node_is_serving(cluster_node(cluster, i), &status);
 }
 
-TEST(a_node_in_a_slow_command_is_serving_until_another_node_does_better) /* SV26 */
+TEST(a_node_in_a_slow_command_is_serving_until_another_node_does_better)
 {
     struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(0x4e)});
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3, other = (leader + 2) % 3;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_in_place.c - J9: a machine and a peer read old entries in the log's map, but cannot hold the map for long.
+/* test_in_place.c - a machine and a peer read old entries in the log's map, but cannot hold the map for long.
  * tests/bench/cost shows with real processes that nothing is copied otherwise. */
 #include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_lag.c - O7, X10: the apply lag, and what it decides, on whole simulated nodes. */
+/* test_lag.c - the apply lag, and what it decides, on whole simulated nodes. */
 #include "server/node/layers.h"
 #include "tests/unit/server/node/overviews.h"
 
@@ -94,7 +94,7 @@ TEST_LOOP(successor_of_a_leader_is_the_voter_that_does_not_lag, 0, 2 * DEPARTURE
     ck_assert_uint_eq(status_of(cluster, lagging).counters.elections, 0);
 }
 
-TEST_LOOP(follower_whose_machine_hangs_lets_the_other_campaign_first, 0, 2) /* X9; _i: which follower */
+TEST_LOOP(follower_whose_machine_hangs_lets_the_other_campaign_first, 0, 2) /* _i: which follower */
 {
     begin();
     unsigned hanging = _i ? follower : other, level = _i ? other : follower;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_profile.c - O13, O14: a node adds up the calls of its state machine's processes. */
+/* test_profile.c - a node adds up the calls of its state machine's processes. */
 #include <stdio.h>
 
 #include "server/node/layers.h"

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_progress.c - O12, X10, X15: members that are slow or halted, on whole simulated nodes. */
+/* test_progress.c - members that are slow or halted, on whole simulated nodes. */
 #include "server/node/layers.h"
 #include "tests/support/cluster_internal.h"
 #include "tests/unit/server/node/overviews.h"

@@ -51,7 +51,7 @@ TEST_LOOP(replica_that_differs_from_the_majority_is_not_ready_within_seconds, 0,
     expect_repaired(odd, 1);
 }
 
-TEST(leader_that_differs_hands_over_keeps_the_evidence_and_takes_a_state) /* D2, D3 */
+TEST(leader_that_differs_hands_over_keeps_the_evidence_and_takes_a_state) /* D2 */
 {
     char name[64];
     uint64_t bytes;
@@ -83,7 +83,7 @@ TEST(only_the_newest_three_folders_of_evidence_stay) /* D2 */
         indexes[k] = status_of(cluster, leader).raft.last_index + 1;
         make_differ(follower);
         expect_repaired(follower, 1);
-        restart_with(follower, CLUSTER_V1, false); /* D4 */
+        restart_with(follower, CLUSTER_V1, false); /* otherwise a second divergence is not repaired */
         expect_repaired(follower, 0);
     }
     for (unsigned k = 0; k < 8; k++) {
@@ -92,7 +92,7 @@ TEST(only_the_newest_three_folders_of_evidence_stay) /* D2 */
     }
 }
 
-TEST(replica_that_differs_again_within_an_hour_stays_stopped) /* D4 */
+TEST(replica_that_differs_again_within_an_hour_stays_stopped)
 {
     begin();
     make_differ(follower);
@@ -171,7 +171,7 @@ TEST(machine_that_starts_after_the_last_checkpoint_is_compared_in_an_idle_cluste
 }
 
 /* The member without a hash takes no snapshots either, so asking that member would cost 5 s. */
-TEST_LOOP(state_comes_from_the_majority_and_not_from_a_member_without_a_hash, 0, 3) /* D3 */
+TEST_LOOP(state_comes_from_the_majority_and_not_from_a_member_without_a_hash, 0, 3)
 {
     begin_with((struct cluster_options){.nodes = 5});
     unsigned odd = leader == 4 ? 3 : 4;
@@ -400,7 +400,7 @@ TEST_LOOP(restart_revives_a_cluster_whose_members_have_all_diverged, 0, 2)
     expect_healthy(CLUSTER_V1);
 }
 
-/* --- D6: replies that differ --- */
+/* --- replies that differ --- */
 
 /* From now on, every replica has its own reply to a command for CLUSTER_CLOCK, like a reply with an address. */
 static void make_replies_differ(void)
@@ -538,7 +538,7 @@ TEST_LOOP(replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_major
     run_until(replay_alarm(follower), SECOND);
     cluster_clock_set(cluster, 2, true);
     start_node(other);
-    cluster_run(cluster, 9 * SECOND); /* until just before the reply hash is reset (D6) */
+    cluster_run(cluster, 9 * SECOND); /* until just before the reply hash is reset */
     ck_assert(!status_of(cluster, leader).state_differs);
     ck_assert(status_of(cluster, leader).runner.reply_hash.low == first.reply_hash.low);
     expect_words(warnings_of(leader), "no majority agrees");

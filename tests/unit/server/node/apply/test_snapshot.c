@@ -249,7 +249,7 @@ TEST_LOOP(the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed_
     cluster_close(cluster);
 }
 
-TEST(the_leader_keeps_no_snapshot_for_a_follower_that_fails_to_install_it) /* N1 */
+TEST(the_leader_keeps_no_snapshot_for_a_follower_that_fails_to_install_it)
 {
     struct cluster *cluster = start(3, 0x55);
     unsigned leader = leader_of(cluster), away = (leader + 1) % 3;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_verification.c - which snapshots come into force (N5), and how snapshots bound a replay (N1). */
+/* test_verification.c - which snapshots come into force (N5), and how snapshots bound a replay. */
 #include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
 
@@ -101,7 +101,7 @@ TEST(verifier_that_is_killed_causes_no_pause)
                      ""); /* after a snapshot with a pause, the machine would count as not frozen */
 }
 
-/* X8 */
+/* After two faults in hash(), a version continues without that function. */
 static void lose_hash(void)
 {
     fault_everywhere((struct cluster_fault){.call = CALL_HASH});
@@ -143,7 +143,7 @@ TEST(pause_that_expires_is_not_repeated_for_ever)
     ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
 }
 
-TEST(replica_that_differs_gives_up_its_evidence_if_the_snapshot_hangs) /* D2, X9 */
+TEST(replica_that_differs_gives_up_its_evidence_if_the_snapshot_hangs) /* D2 */
 {
     begin();
     cluster_machine_fault(
@@ -216,7 +216,7 @@ TEST(upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused) /* U6 */
     expect_healthy(CLUSTER_V1);
 }
 
-/* --- N6 --- */
+/* --- spooled snapshots --- */
 
 TEST(spooled_snapshot_without_a_hash_needs_no_pause)
 {
@@ -229,7 +229,7 @@ TEST(spooled_snapshot_without_a_hash_needs_no_pause)
     expect_healthy(CLUSTER_V1);
 }
 
-TEST_LOOP(crash_or_hang_in_a_spooled_snapshot_costs_no_command, 0, 2) /* X8, X9 */
+TEST_LOOP(crash_or_hang_in_a_spooled_snapshot_costs_no_command, 0, 2)
 {
     begin_with((struct cluster_options){.spools_from = CLUSTER_V1});
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = _i == 0 ? CLUSTER_CRASHES : CLUSTER_LOOPS});
@@ -243,7 +243,7 @@ TEST_LOOP(crash_or_hang_in_a_spooled_snapshot_costs_no_command, 0, 2) /* X8, X9 
         ck_assert_int_eq(outcome_of(p).state, PROPOSAL_APPLIED);
 }
 
-TEST(crash_in_a_spooled_snapshot_is_forgiven_after_a_good_snapshot) /* X8 */
+TEST(crash_in_a_spooled_snapshot_is_forgiven_after_a_good_snapshot)
 {
     begin_with((struct cluster_options){.nodes = 1, .spools_from = CLUSTER_V1});
     for (unsigned i = 1; i <= 2; i++) {
@@ -255,7 +255,7 @@ TEST(crash_in_a_spooled_snapshot_is_forgiven_after_a_good_snapshot) /* X8 */
     ck_assert_str_eq(warnings_of(leader), "");
 }
 
-TEST(time_of_spooling_counts_as_the_cost_of_a_snapshot) /* N1 */
+TEST(time_of_spooling_counts_as_the_cost_of_a_snapshot)
 {
     begin_with((struct cluster_options){
         .nodes = 1, .spools_from = CLUSTER_V1, .spool_ns = 2 * SECOND, .snapshot_work_ns = 5 * SECOND});
@@ -281,7 +281,7 @@ TEST(version_that_spools_is_not_blamed_for_a_pause_that_its_predecessor_owes)
     expect_healthy(CLUSTER_V3);
 }
 
-/* --- N1: a command takes 10 ms, and has too few bytes to cause a snapshot --- */
+/* --- a command takes 10 ms, and has too few bytes to cause a snapshot --- */
 
 static void begin_slowly(void)
 {
@@ -307,7 +307,7 @@ static uint64_t pause_for_a_crash(void)
     return cluster_wall_ns(cluster) - began_ns;
 }
 
-TEST_LOOP(snapshot_does_not_rest_beside_a_busy_machine_or_while_commands_wait, 0, 2) /* N8 */
+TEST_LOOP(snapshot_does_not_rest_beside_a_busy_machine_or_while_commands_wait, 0, 2)
 {
     begin_with((struct cluster_options){.nodes = 1,
                                         .snapshot_work_ns = 5 * SECOND,
@@ -378,7 +378,7 @@ TEST(second_crashing_query_costs_no_replay)
 }
 
 /* _i: 0 = the machine crashes; 1 = an allocation fails; 2 = the process is killed */
-TEST_LOOP(short_replay_is_saved_before_the_suspect_only_after_a_lack_of_memory, 0, 3) /* X3 */
+TEST_LOOP(short_replay_is_saved_before_the_suspect_only_after_a_lack_of_memory, 0, 3)
 {
     const struct cluster_fault faults[] = {
         apply_crashes, {.call = CALL_APPLY, .how = CLUSTER_NO_MEMORY}, {.call = CALL_APPLY, .how = CLUSTER_IS_KILLED}};
@@ -392,7 +392,7 @@ TEST_LOOP(short_replay_is_saved_before_the_suspect_only_after_a_lack_of_memory, 
 }
 
 /* _i: 0 = the machine crashes; 1 = an allocation fails. The verifier hangs, so the wait is as long as it can be. */
-TEST_LOOP(machine_waits_for_a_slow_verification_only_after_a_lack_of_memory, 0, 2) /* X14 */
+TEST_LOOP(machine_waits_for_a_slow_verification_only_after_a_lack_of_memory, 0, 2)
 {
     begin_with((struct cluster_options){.nodes = 1});
     fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS});

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_versions.c - U1 to U16 on whole simulated nodes. cluster_check() demands one version at each position. */
+/* test_versions.c - upgrades on whole simulated nodes. cluster_check() demands one version at each position. */
 #include "server/node/layers.h"
 #include "storage/snapshot/tables.h"
 #include "storage/directory/boot.h"
@@ -50,7 +50,7 @@ TEST_LOOP(refused_command_stays_refused_under_a_version_that_allows_it, 0, 4) /*
     ck_assert_int_eq(outcome_of(propose_to(CLUSTER_OVERDRAFT)).code, 0);
 }
 
-TEST_LOOP(upgrade_and_way_back_under_load_cost_no_command_and_raise_no_alarm, 1, 4) /* U3 */
+TEST_LOOP(upgrade_and_way_back_under_load_cost_no_command_and_raise_no_alarm, 1, 4)
 {
     begin_with((struct cluster_options){.nodes = (unsigned)_i});
     for (unsigned back = 0; back < 2; back++) {
@@ -67,7 +67,7 @@ TEST_LOOP(upgrade_and_way_back_under_load_cost_no_command_and_raise_no_alarm, 1,
     }
 }
 
-TEST(old_version_answers_local_queries_while_commands_wait_for_its_successor) /* U3 */
+TEST(old_version_answers_local_queries_while_commands_wait_for_its_successor)
 {
     begin();
     fault_everywhere(
@@ -84,7 +84,7 @@ TEST(old_version_answers_local_queries_while_commands_wait_for_its_successor) /*
     expect_healthy(CLUSTER_V2);
 }
 
-TEST(pause_above_the_limit_needs_confirmation) /* U15 */
+TEST(pause_above_the_limit_needs_confirmation)
 {
     begin_with((struct cluster_options){.convert_ns = 2500 * CLUSTER_MS});
     struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
@@ -101,7 +101,7 @@ TEST(pause_above_the_limit_needs_confirmation) /* U15 */
     expect_healthy(CLUSTER_V2);
 }
 
-TEST(upgrade_without_a_way_back_stops_only_a_request_that_asks_for_that) /* U16 */
+TEST(upgrade_without_a_way_back_stops_only_a_request_that_asks_for_that)
 {
     begin();
     struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
@@ -123,7 +123,7 @@ TEST(upgrade_without_a_way_back_stops_only_a_request_that_asks_for_that) /* U16 
     expect_healthy(CLUSTER_V2);
 }
 
-TEST(check_of_rows_shows_progress_and_is_neither_a_pause_nor_a_hang) /* DK17 */
+TEST(check_of_rows_shows_progress_and_is_neither_a_pause_nor_a_hang) /* BG5 */
 {
     begin_with((struct cluster_options){.memtable_bytes = 1 << 20, .rows = 450});
     struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
@@ -140,7 +140,7 @@ TEST(check_of_rows_shows_progress_and_is_neither_a_pause_nor_a_hang) /* DK17 */
     expect_healthy(CLUSTER_V2);
 }
 
-TEST(bad_row_rejects_the_upgrade_unless_a_forced_request_joins_it) /* DK17 */
+TEST(bad_row_rejects_the_upgrade_unless_a_forced_request_joins_it) /* BG5 */
 {
     begin_with((struct cluster_options){.memtable_bytes = 1 << 20, .rows = 50, .bad_row = 30});
     expect_refusal(upgrade(CLUSTER_V2), "row 30 is odd");
@@ -349,7 +349,7 @@ TEST(of_two_upgrades_at_once_the_first_wins) /* U1 */
 /* --- files --- */
 
 /* _i: 1 = the other members have deleted version 2 meanwhile */
-TEST_LOOP(node_that_missed_several_upgrades_fetches_the_files_or_else_a_state, 0, 2) /* U5 */
+TEST_LOOP(node_that_missed_several_upgrades_fetches_the_files_or_else_a_state, 0, 2)
 {
     begin();
     cluster_crash(cluster, follower);
@@ -366,7 +366,7 @@ TEST_LOOP(node_that_missed_several_upgrades_fetches_the_files_or_else_a_state, 0
     ck_assert_int_eq((int)status_of(cluster, follower).counters.state_transfers, _i);
 }
 
-TEST(way_back_fetches_a_previous_file_that_is_corrupt) /* U5 */
+TEST(way_back_fetches_a_previous_file_that_is_corrupt)
 {
     begin();
     expect_done(upgrade(CLUSTER_V2));
@@ -426,7 +426,7 @@ TEST(least_recently_used_files_make_space_for_any_number_of_new_ones) /* U2 */
     expect_healthy(CLUSTER_V2);
 }
 
-TEST(snapshot_of_a_new_version_replaces_the_log_only_after_that_version_has_read_it) /* U5 */
+TEST(snapshot_of_a_new_version_replaces_the_log_only_after_that_version_has_read_it)
 {
     begin();
     raft_index last = status_of(cluster, follower).raft.last_index;
@@ -464,7 +464,7 @@ TEST(files_that_may_not_travel_are_stored_by_the_operator) /* U8 */
 }
 
 /* _i: which other member's copy is corrupt, too */
-TEST_LOOP(corrupt_file_is_replaced_by_an_intact_copy, 0, 2) /* U5 */
+TEST_LOOP(corrupt_file_is_replaced_by_an_intact_copy, 0, 2)
 {
     begin();
     expect_done(upgrade(CLUSTER_V2));
@@ -542,7 +542,7 @@ TEST(configured_file_becomes_active_on_request_when_all_members_have_it) /* U1 *
     expect_words(result.text, "is already active");
 }
 
-TEST(new_member_needs_only_the_configured_file_after_an_upgrade_to_it) /* U5 */
+TEST(new_member_needs_only_the_configured_file_after_an_upgrade_to_it)
 {
     begin_with((struct cluster_options){.files_stay = true});
     for (unsigned i = 0; i < 3; i++) restart_with(i, CLUSTER_V2, false);
@@ -595,7 +595,7 @@ TEST(dry_run_fails_if_the_running_version_crashes_in_its_snapshot) /* U6 */
     expect_healthy(CLUSTER_V1);
 }
 
-TEST(dry_run_fails_if_the_running_version_hangs_in_its_snapshot) /* U6, X9 */
+TEST(dry_run_fails_if_the_running_version_hangs_in_its_snapshot) /* U6 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_LOOPS, .in_writer = true});
@@ -605,7 +605,7 @@ TEST(dry_run_fails_if_the_running_version_hangs_in_its_snapshot) /* U6, X9 */
     ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 0);
 }
 
-TEST(configured_file_still_substitutes_when_it_has_become_active) /* U7 */
+TEST(configured_file_still_substitutes_when_it_has_become_active)
 {
     begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
     fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V1});
@@ -615,14 +615,14 @@ TEST(configured_file_still_substitutes_when_it_has_become_active) /* U7 */
     expect_healthy(CLUSTER_V1);
 }
 
-TEST(configured_file_with_another_text_substitutes_for_nothing) /* U7 */
+TEST(configured_file_with_another_text_substitutes_for_nothing)
 {
     begin();
     restart_with(follower, CLUSTER_V2, true);
     expect_healthy(CLUSTER_V1);
 }
 
-TEST(configured_file_substitutes_only_for_the_named_version) /* U7 */
+TEST(configured_file_substitutes_only_for_the_named_version)
 {
     begin();
     expect_done(upgrade(CLUSTER_V2));
@@ -634,7 +634,7 @@ TEST(configured_file_substitutes_only_for_the_named_version) /* U7 */
     ck_assert_uint_eq(status_of(cluster, follower).counters.machine_faults, 0);
 }
 
-TEST(snapshot_waits_for_a_file_that_may_not_travel) /* U5, U8 */
+TEST(snapshot_waits_for_a_file_that_may_not_travel) /* U8 */
 {
     begin_with((struct cluster_options){.files_stay = true});
     cluster_kill(cluster, follower);
@@ -649,7 +649,7 @@ TEST(snapshot_waits_for_a_file_that_may_not_travel) /* U5, U8 */
     expect_healthy(CLUSTER_V2);
 }
 
-TEST(configured_file_substitutes_for_a_version_that_cannot_hand_its_state_over) /* U7 */
+TEST(configured_file_substitutes_for_a_version_that_cannot_hand_its_state_over)
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V1});

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* O1, O2: reports, may_fail, readiness, history and events of simulated clusters. */
+/* Reports, may_fail, readiness, history and events of simulated clusters. */
 #include "base/text.h"
 #include "server/node/layers.h"
 #include "tests/unit/server/node/overviews.h"
@@ -187,7 +187,7 @@ static bool may_stop(unsigned i)
     return node_may_stop(cluster_node(cluster, i));
 }
 
-TEST(node_that_wants_to_stop_waits_until_the_cluster_can_spare_it) /* O11 */
+TEST(node_that_wants_to_stop_waits_until_the_cluster_can_spare_it)
 {
     begin();
     cluster_kill(cluster, other);
@@ -216,7 +216,7 @@ TEST(node_that_wants_to_stop_waits_for_a_voter_that_has_the_log_but_is_still_sta
     ck_assert(status_of(cluster, other).runner.started);
 }
 
-TEST(of_two_nodes_that_want_to_stop_only_one_may_but_all_may_stop_together) /* O11 */
+TEST(of_two_nodes_that_want_to_stop_only_one_may_but_all_may_stop_together)
 {
     begin();
     ck_assert(!may_stop(follower) && !may_stop(other));
@@ -227,7 +227,7 @@ TEST(of_two_nodes_that_want_to_stop_only_one_may_but_all_may_stop_together) /* O
     ck_assert(may_stop(leader) && may_stop(follower) && may_stop(other));
 }
 
-TEST(neither_a_frozen_voter_nor_its_removal_lets_a_needed_node_stop) /* O11 */
+TEST(neither_a_frozen_voter_nor_its_removal_lets_a_needed_node_stop)
 {
     begin();
     cluster_pause(cluster, other, true);
@@ -239,7 +239,7 @@ TEST(neither_a_frozen_voter_nor_its_removal_lets_a_needed_node_stop) /* O11 */
     ck_assert(!may_stop(follower));
 }
 
-TEST(last_running_node_does_not_wait_for_ever) /* O11 */
+TEST(last_running_node_does_not_wait_for_ever)
 {
     begin();
     cluster_kill(cluster, other);
@@ -247,7 +247,7 @@ TEST(last_running_node_does_not_wait_for_ever) /* O11 */
     run_until(may_stop(leader), 20 * SECOND);
 }
 
-TEST(single_node_does_not_wait_to_stop) /* O11 */
+TEST(single_node_does_not_wait_to_stop)
 {
     begin_with((struct cluster_options){.nodes = 1});
     (void)may_stop(0);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* O3: a simulated cluster meets every problem of the table, shows it, and gets rid of it. */
+/* A simulated cluster meets every problem of the table, shows it, and gets rid of it. */
 #include "proto/api/shard_map.h"
 #include "server/node/layers.h"
 #include "tests/unit/server/node/overviews.h"
@@ -812,7 +812,7 @@ TEST(restarted_node_does_not_count_a_voter_that_needs_a_snapshot)
     }
 }
 
-TEST(stuck_work_leaves_every_node_ready) /* O9 */
+TEST(stuck_work_leaves_every_node_ready)
 {
     begin();
     struct application *f = figures_begin();
@@ -841,7 +841,7 @@ TEST(state_that_moves_around_its_quota_is_one_problem)
     }
 }
 
-TEST(managed_state_reaches_its_quota_within_the_margin_and_no_timer_waits) /* MS10 */
+TEST(managed_state_reaches_its_quota_within_the_margin_and_no_timer_waits)
 {
     static const struct {
         uint64_t mib;

@@ -55,7 +55,7 @@ static struct machine_constants constants_of(struct cluster *cluster, unsigned i
     return status_of(cluster, i).identity.bootstrap.configuration.constants;
 }
 
-TEST(all_members_share_a_secret_that_no_other_cluster_has) /* M10 */
+TEST(all_members_share_a_secret_that_no_other_cluster_has) /* H12 */
 {
     struct cluster *cluster = start_grown(3, 2, 1);
     const struct machine_constants first = constants_of(cluster, 0), added = constants_of(cluster, 2);

@@ -197,7 +197,7 @@ static void write_and_take_snapshots(unsigned seconds)
     }
 }
 
-TEST(the_log_is_kept_for_a_follower_that_makes_progress_while_snapshots_continue) /* J10 */
+TEST(the_log_is_kept_for_a_follower_that_makes_progress_while_snapshots_continue)
 {
     const struct link link = {100, 150 * KB, 0, 900 * KB};
     fall_behind_snapshot(link.bytes);
@@ -211,7 +211,7 @@ TEST(the_log_is_kept_for_a_follower_that_makes_progress_while_snapshots_continue
 }
 
 /* _i: 0 = the reader stops; 1 = the log outgrows its budget; 2 = the disk is full */
-TEST_LOOP(the_log_is_not_kept_without_limit, 0, 3) /* J10 */
+TEST_LOOP(the_log_is_not_kept_without_limit, 0, 3)
 {
     const struct link link = {2, 20 * KB, 0, 200 * KB};
     fall_behind_snapshot(link.bytes);

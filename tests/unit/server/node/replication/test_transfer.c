@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_transfer.c - state transfers between members with SSTables (DK10, DK11). The test machine checks all of its
+/* test_transfer.c - state transfers between members with SSTables (DK10). The test machine checks all of its
  * pairs whenever it restores a snapshot. */
 #include <stdio.h>
 
@@ -160,7 +160,7 @@ static void expect_one_transfer(unsigned donor, raft_index pinned)
 }
 
 /* _i: 0 = the cluster is idle; 1 = the next leader flushes during the transfer */
-TEST_LOOP(a_transfer_keeps_its_donor_across_a_change_of_leader, 0, 2) /* DK10, DK11 */
+TEST_LOOP(a_transfer_keeps_its_donor_across_a_change_of_leader, 0, 2) /* DK10 */
 {
     miss_commands(LONG_ABSENCE);
     return_over_a_link(20000);
@@ -212,7 +212,7 @@ TEST(a_member_whose_own_disk_is_busy_keeps_its_donor) /* DK10 */
     expect_one_transfer(leader, pinned);
 }
 
-TEST(members_keep_the_log_after_each_others_snapshots_for_a_later_transfer) /* DK11 */
+TEST(members_keep_the_log_after_each_others_snapshots_for_a_later_transfer)
 {
     const unsigned other = 3 - leader - far;
     miss_commands(LONG_ABSENCE);
@@ -227,7 +227,7 @@ TEST(members_keep_the_log_after_each_others_snapshots_for_a_later_transfer) /* D
     ck_assert_uint_le(status_of(cluster, other).storage.base, offered);
 }
 
-TEST(a_corrupt_entry_in_the_kept_log_costs_the_absent_member_a_transfer) /* J7, DK11 */
+TEST(a_corrupt_entry_in_the_kept_log_costs_the_absent_member_a_transfer) /* J7 */
 {
     const raft_index corrupt = status_of(cluster, far).raft.last_index + 2;
     miss_commands(SHORT_ABSENCE);
@@ -381,7 +381,7 @@ TEST(a_donor_with_a_corrupt_sstable_gives_no_state_and_is_repaired_itself)
     expect_caught_up(1);
 }
 
-TEST(a_donor_whose_sstables_have_wrong_weights_is_repaired_itself) /* DK7 */
+TEST(a_donor_whose_sstables_have_wrong_weights_is_repaired_itself)
 {
     miss_commands(LONG_ABSENCE);
 
@@ -468,7 +468,7 @@ TEST_LOOP(a_corrupt_snapshot_is_replaced_together_with_its_pairs_at_a_start, 0, 
     expect_caught_up(0);
 }
 
-TEST(the_log_that_is_kept_for_an_absent_member_survives_restarts) /* DK11 */
+TEST(the_log_that_is_kept_for_an_absent_member_survives_restarts)
 {
     miss_commands(SHORT_ABSENCE);
     for (unsigned i = 0; i < 3; i++) {
@@ -482,7 +482,7 @@ TEST(the_log_that_is_kept_for_an_absent_member_survives_restarts) /* DK11 */
     expect_caught_up(0);
 }
 
-TEST(every_member_keeps_the_log_for_one_that_is_down) /* DK11 */
+TEST(every_member_keeps_the_log_for_one_that_is_down)
 {
     const unsigned third = (far + 1) % 3;
     const uint64_t snapshots = status_of(cluster, third).storage.snapshots;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_wakeups.c - which followers and threads a leader need not wake (S9). */
+/* test_wakeups.c - which followers and threads a leader need not wake. */
 #include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
 

@@ -239,7 +239,7 @@ TEST_LOOP(progress_covers_the_log_files_of_a_continuous_backup, 0, 2)
     ck_assert_uint_eq(log_progress.done, log_progress.total);
 }
 
-TEST(a_continuous_backup_spans_many_flushes_and_counts_the_pairs_of_its_base) /* DK12 */
+TEST(a_continuous_backup_spans_many_flushes_and_counts_the_pairs_of_its_base)
 {
     begin_on_disk();
     expect_ok(follow_round());
@@ -262,7 +262,7 @@ TEST(a_member_announces_the_size_that_a_base_of_its_state_has) /* BK3 */
     ck_assert_uint_eq(fetch.state_bytes, head.snapshot.bytes + backup_head_pairs_bytes(&head));
 }
 
-TEST(a_backup_whose_pairs_have_other_totals_is_corrupt) /* DK12 */
+TEST(a_backup_whose_pairs_have_other_totals_is_corrupt)
 {
     begin_on_disk();
     expect_ok(create("f/one", false));

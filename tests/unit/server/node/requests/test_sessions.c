@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_sessions.c - exactly-once over whole nodes: clients that send again across leaders that die, sessions that
- * end by log time (M1; T29, T59, T60, T64; Raft thesis 6.3). That no command is applied twice, and that every
+ * end by log time (E10; T29, T59, T60, T64; Raft thesis 6.3). That no command is applied twice, and that every
  * acknowledged one is where its answer said, is checked by cluster_check() after every step. */
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_ticks.c - when a leader gives its machine a tick (M9), with whole nodes. */
+/* test_ticks.c - when a leader gives its machine a tick, with whole nodes. */
 #include <stdlib.h>
 
 #include "proto/api/pb.h"
