@@ -13,7 +13,7 @@
   8.  The files and functions that docs/tour.md names are there.
   9.  Comments name their nouns: pronouns stay below PRONOUNS_MAX.
   10. A numbered rule is worded once, as **R6 short-name** in at most RULE_WORDS_MAX words, and each label that the
-      product or a README cites has a rule.
+      product or a README cites has a rule. All rules with the same prefix are in one file.
   11. A user meets no rule's label: neither in USER_FILES nor in a string of the product.
   12. No file uses a word of RETIRED where the field has a standard term.
   13. The core and its tests include no extension, and an extension includes no other but extensions/common.
@@ -487,13 +487,15 @@ COMMENT_OR_LITERAL = re.compile(r"""/\*.*?\*/|'(?:\\.|[^'\\\n])+'|"(?:\\.|[^"\\\
 def rule_labels(files):
     """Checks 10 and 11: yields (path, line number, what)."""
     texts = {path: files[path].decode("utf-8", "replace") for path in sorted(files) if not path.startswith(NOT_TEXT)}
-    places = {}
+    places, homes = {}, {}  # the file of each label, and of each prefix
     for path, text in texts.items():
         wording = WORDINGS.get(".c" if path.endswith(".h") else os.path.splitext(path)[1])
         unwrapped = WRAPPED_LABEL.sub(r"\1 \2\n", text) if path.endswith(".md") else text
         for number, line in enumerate(unwrapped.splitlines() if wording else [], 1):
             for match in wording.finditer(line):
                 label = match[1] or match[3]
+                prefix = label.rstrip("0123456789")
+                home = homes.setdefault(prefix, path)
                 if match[1] and not match[2]:
                     yield path, number, f"rule {label} has no short name; write **{label} short-name**"
                 elif label in places:
@@ -502,6 +504,8 @@ def rule_labels(files):
                         number,
                         f"{places[label]} words rule {label}, too; cite that rule, or take another label",
                     )
+                elif home != path:
+                    yield path, number, f"the {prefix} rules are in {home}; move {label} there, or take another prefix"
                 places[label] = path
         for match in RULE.finditer(text) if path.endswith(".md") and not counterpart(path).startswith("tests/") else []:
             if len(match[2].split()) > RULE_WORDS_MAX:
@@ -513,11 +517,9 @@ def rule_labels(files):
                         "invariant and its reason, or simplify the mechanism"
                     ),
                 )
-    series = {label.rstrip("0123456789") for label in places}
-    has_every_rule = not removed_extensions(files)  # the core cites some rules of the extensions
 
     def labels(text, start, end):
-        return [(text.count("\n", 0, m.start()) + 1, m[0]) for m in LABEL.finditer(text, start, end) if m[1] in series]
+        return [(text.count("\n", 0, m.start()) + 1, m[0]) for m in LABEL.finditer(text, start, end) if m[1] in homes]
 
     for path, text in texts.items():
         seen, cited = [], []  # by a user; by a reader of the code
@@ -533,7 +535,7 @@ def rule_labels(files):
         for number, label in seen:
             yield path, number, f"a user would meet the label {label}; say in plain words what the rule means here"
         for number, label in cited:
-            if label not in places and has_every_rule:
+            if label not in places:
                 yield path, number, f"no README words a rule {label}; cite a rule that exists"
 
 
@@ -733,6 +735,7 @@ def self_test():
         ({**clean, "base/a.c": spdx + "/* who asks waits */\n"}, '"who" per 1,000 words'),
         ({**clean, "base/a.md": "**R1** text\n"}, "has no short name"),
         ({**clean, "base/a.md": "**R1 one**\n", "raft/a.md": "**R1 other**\n"}, "base/a.md words rule R1, too"),
+        ({**ruled, "storage/README.md": "**R2 other**\n"}, "storage/README.md:1: the R rules are in raft/README.md"),
         ({**ruled, "base/a.h": spdx + " * R1  keep-order: text\n"}, "words rule R1, too"),
         (
             {**clean, "base/a.md": "**T1 one**\n", "tests/scenarios.md": "| T1 | bug |\n| T1 |  |\n"},
