@@ -54,9 +54,9 @@ enum {
     CLIENT_FORWARD_RECHECK_MS = 2000,  /* how often to ask that follower for a leader that can be reached */
     CLIENT_REDIRECTS_AT_ONCE = 2, /* redirects followed without a pause; more redirects mean that the nodes disagree */
     CLIENT_MEMBERS_MS = 1000,     /* between requests for the list of members */
-    CLIENT_SEARCH_MS = 200, /* silence before the search for a new leader; by default no election ends sooner */
-    CLIENT_QUIET_MS = 1000, /* a connection that owes answers and is silent for so long is avoided */
-    CLIENT_PINGS_PER_QUIET = 3, /* how often such a connection is pinged in that time */
+    CLIENT_SEARCH_MS = 200,       /* silence before the search for a new leader; by default no election ends sooner */
+    CLIENT_QUIET_MS = 1000,       /* a connection that owes answers and is silent for so long is avoided */
+    CLIENT_PINGS_PER_QUIET = 3,   /* how often such a connection is pinged in that time */
     /* how many commands of a session may run at the same time, even if the cluster allows more */
     CLIENT_WINDOW_MAX = 1024,
     /* The duration of one long poll for a deferred reply. It is bounded so that a hung node is noticed (C7). */

@@ -6,7 +6,7 @@
  *
  * A request's target is the entity, type, queue or job that the request names. Permission checks and routing find
  * the target with the same decoder that the state machine uses, so a crafted request cannot name one target for the
- * check and another for the execution (F18 in extensions/entities/runtime/README.md). */
+ * check and another for the execution (F18). */
 #include "proto/api/methods.h"
 
 #include "base/bucket.h"

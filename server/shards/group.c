@@ -11,7 +11,7 @@
  * buckets first makes a *survey*, which asks each shard for its actual buckets. A *plan* is an array with the
  * receiver of each bucket, or 0 for a bucket that stays.
  *
- * Labels such as SH17 refer to extensions/entities/runtime/README.md. */
+ * Labels such as SH17 refer to README.md. */
 #include "server/shards/group.h"
 
 #include <inttypes.h>

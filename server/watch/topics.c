@@ -610,7 +610,8 @@ static bool topics_want_commands(const struct topics *topics)
 }
 
 /* Handle a command that left the log before its outcome arrived. Without the payload, we cannot tell which topics
- * match, so every command topic records a gap. Subscribers then get an error instead of silently missing the command. */
+ * match, so every command topic records a gap. Subscribers then get an error instead of silently missing the
+ * command. */
 static void topics_lose_command(struct topics *topics, struct event_place place, size_t *spent_bytes)
 {
     for (struct topic *topic = TAILQ_FIRST(&topics->by_age); topic != NULL; topic = TAILQ_NEXT(topic, age_link)) {

@@ -59,8 +59,8 @@ bool storage_snapshot_busy(const struct storage *storage);
  * apply only within the disk budget (J11). Any thread. */
 void storage_keep_more(struct storage *storage, uint64_t bytes);
 
-/* Compaction stops at entry `index`, unless the log is larger than budget_bytes plus the bytes of
- * storage_keep_more(), or a later entry is corrupt. It continues when the index rises. UINT64_MAX = no limit. Loop. */
+/* Compaction stops at entry `index`, unless the log is larger than budget_bytes plus the bytes of storage_keep_more(),
+ * or a later entry is corrupt. It continues when the index rises. UINT64_MAX = no limit. Loop. */
 void storage_retain(struct storage *storage, raft_index index, uint64_t budget_bytes);
 
 /* Erase the entries from before this log time, as far as the newest snapshot covers them and storage_retain() allows.

@@ -6,7 +6,7 @@
  *
  * Comparing changes nothing. A bucket that gets an owner here is held until the end, so it sends no message with a
  * wrong number.
- * Rules, worded in extensions/entities/runtime/README.md: SH9 restore-is-fenced; SH17 later-rejoin-wins.
+ * Rules, worded in server/shards/README.md: SH9 restore-is-fenced; SH17 later-rejoin-wins.
  *
  * A restored shard has gone back in time, while the other shards have not. The restored shard may claim buckets that
  * have since moved, and may have forgotten messages that were sent or received. The shard therefore starts *fenced*,

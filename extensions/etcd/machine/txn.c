@@ -3,8 +3,8 @@
  *
  * A request can be wrong in several ways at once, and the client must get the error that etcd would report. So the
  * passes follow etcd's order: parse and validate both branches, look for keys that are written twice, evaluate all
- * comparisons, check the chosen operations, and run them. There is no undo code, because the
- * managed runtime rolls a rejected command back.
+ * comparisons, check the chosen operations, and run them. There is no undo code, because the managed runtime rolls a
+ * rejected command back.
  *
  * A Txn can contain Txns. Each level uses up at least one of BRANCH_OPERATIONS_MAX, which bounds every recursion
  * here. */

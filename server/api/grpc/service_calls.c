@@ -11,7 +11,8 @@
  *                                            DELAYED <─────────────────┘
  *
  * The node's callbacks must not submit new requests, so they only queue the call for service_calls_serve().
- * Rules in ../README.md: SV4 wait-for-a-leader; SV10 streams-of-commands; SV25 well-formed-requests; SV27 replies-name-their-cluster.
+ * Rules in ../README.md: SV4 wait-for-a-leader; SV10 streams-of-commands; SV25 well-formed-requests;
+ * SV27 replies-name-their-cluster.
  *
  * A step is one run of a query's handler. The cursor is opaque data in which the handler records where to continue,
  * and is stored here between steps. The output of a step arrives from the state machine process in chunks, which are

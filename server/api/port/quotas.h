@@ -55,8 +55,8 @@ struct quota {
 };
 
 struct quotas {
-    void *tree;           /* of tsearch() */
-    struct quota monitor; /* shared by all monitor connections; not in the tree */
+    void *tree;                                              /* of tsearch() */
+    struct quota monitor;                                    /* shared by all monitor connections; not in the tree */
     uint64_t limits[QUOTA_SESSIONS], wholes[QUOTA_SESSIONS]; /* for one client, and for all together */
     TAILQ_HEAD(quota_list, quota) due[2];                    /* by is_unidentified */
     int64_t unidentified_lead_ns;  /* how much more time the unidentified connections have had than the clients */

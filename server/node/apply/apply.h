@@ -184,7 +184,7 @@ struct child_plan {
     log_position suspects_first, suspects_last; /* the commands among which the previous process failed */
     raft_index suspect_index; /* a snapshot before this entry spares the next start a replay; 0 = none */
     bool lacked_memory;       /* take that snapshot even if the replay is short */
-    raft_index leaky_index; /* the child may end within this entry, and hand its state to a successor; 0 = none */
+    raft_index leaky_index;   /* the child may end within this entry, and hand its state to a successor; 0 = none */
     /* The child gets 25 % more memory. A replay repeats a leak, so without that reserve the state machine could
      * never reach the snapshot that leaves the leak behind. */
     bool follows_fault;

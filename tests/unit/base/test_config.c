@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_config.c - the parsed tree and the source position of each value. config_against_tomllib.py
- * tests which texts are accepted. */
+/* test_config.c - the parsed tree and the source position of each value. config_against_tomllib.py tests which texts
+ * are accepted. */
 #include "base/config.h"
 
 #include "lockstep/errors.h"

@@ -11,7 +11,8 @@
  * queue->count includes the messages already taken, so it is not the queue's length. A turn saves that count at its
  * start, and passes it as `count` to withdraw, sift or commit the messages posted since then.
  *
- * Rules, defined in README.md: Y3 all-or-nothing; Y7 order-of-a-pair; Y25 address-is-no-identity; Y27 work-is-conserved. */
+ * Rules, defined in README.md: Y3 all-or-nothing; Y7 order-of-a-pair; Y25 address-is-no-identity;
+ * Y27 work-is-conserved. */
 #include <xxhash.h>
 
 #include "extensions/entities/runtime/actors/message.h"
