@@ -365,7 +365,7 @@ void api_close(struct api *api)
     json_thread_close(api->json[false]);
     json_thread_close(api->json[true]);
 
-    audit_tick(&api->audit); /* writes the last count of omitted refusals */
+    audit_stop(&api->audit);
     uv_close((uv_handle_t *)&api->tick, on_api_handle_closed);
     uv_close((uv_handle_t *)&api->busy, on_api_handle_closed);
 }

@@ -887,6 +887,8 @@ class OtherComputers(BankCase):
             "machine", "upgrade", self.first, *operator.flags(), prefix=leader.prefix, to=leader.client_endpoint
         )
         audited(f'"address":"user .*UPGRADE.*{sha256(self.first)}')
+        (upload,) = re.findall('"name":"ci".*STORE.*', (leader.data / "audit.log").read_text())
+        self.assertIn('"done":true', upload)
 
 
 if __name__ == "__main__":

@@ -66,6 +66,17 @@ static void change_machine_log(struct api *api, const struct node_machine_reques
     api->options.log(api->options.log_context, NODE_LOG_INFO, "api", line);
 }
 
+/* An upload takes a call for each chunk, but is one event for the audit log. */
+static void change_machine_audit_upload(struct call *call, const struct node_machine_request *request,
+                                        const struct node_machine_result *result)
+{
+    char key[sizeof call->connection->api->audit.upload.key];
+    snprintf(key, sizeof key, "%s %s", version_hex(&request->id).text, request->client);
+
+    /* The offset stays 0 while the node is receiving another file. */
+    audit_upload_call(&call->audit, key, result->error == 0 && !result->done && result->offset > 0);
+}
+
 static void change_machine_answer(struct call *call, struct node_machine_result *result)
 {
     Lockstep__V1__ChangeMachineResponse response = LOCKSTEP__V1__CHANGE_MACHINE_RESPONSE__INIT;
@@ -144,6 +155,7 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
 
     struct node_machine_result result;
     node_machine_request(call->connection->api->node, &request, &result);
+    if (request.action == NODE_MACHINE_STORE) change_machine_audit_upload(call, &request, &result);
     change_machine_answer(call, &result);
 }
 

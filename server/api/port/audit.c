@@ -145,6 +145,7 @@ void audit_open(struct api *api)
     audit_file_open(&api->audit.backups, api, "backups.log");
     buffer_open(&api->audit.line, AUDIT_WAITING_BYTES_MAX);
     buffer_open(&api->audit.previous, AUDIT_WAITING_BYTES_MAX);
+    buffer_open(&api->audit.upload.fields, AUDIT_WAITING_BYTES_MAX);
     api->audit.refusals_left = AUDIT_REFUSALS_BURST;
 }
 
@@ -152,6 +153,7 @@ void audit_close(struct audit *audit)
 {
     buffer_close(&audit->line);
     buffer_close(&audit->previous);
+    buffer_close(&audit->upload.fields);
     buffer_close(&audit->calls.waiting);
     buffer_close(&audit->calls.writing);
     buffer_close(&audit->backups.waiting);
@@ -280,6 +282,41 @@ int audit_operation(const struct connection *connection, const char *path, const
     return 0;
 }
 
+/* --- uploads --- */
+
+/* Record the last call of an upload whose client has not waited for the outcome. The file may still have been stored. */
+static void audit_upload_abandon(struct audit *audit)
+{
+    struct buffer *fields = &audit->upload.fields;
+    if (buffer_count(fields) == 0) return;
+
+    struct json line = audit_line_begin(audit);
+    json_verbatim(&line, NULL, (const char *)buffer_bytes(fields), buffer_count(fields));
+    audit_put_status(&line, GRPC_CANCELLED, "the upload stopped before its outcome was known");
+    audit_file_add(&audit->calls, &line);
+    buffer_clear(fields);
+}
+
+void audit_upload_call(struct audit_entry *call, const char *key, bool continues)
+{
+    struct audit *audit = &call->connection->api->audit;
+    struct audit_upload *upload = &audit->upload;
+    if (!audit_covers(call) || call->fields == NULL) return;
+
+    /* This call stands for the earlier ones of the same upload, but must not hide another client or another file. */
+    if (strcmp(upload->key, key) == 0) buffer_clear(&upload->fields);
+    if (!continues) return;
+    audit_upload_abandon(audit);
+
+    /* Without memory, the call gets its own line. */
+    if (!buffer_append(&upload->fields, call->fields, strlen(call->fields))) return;
+    snprintf(upload->key, sizeof upload->key, "%s", key);
+    upload->silent_s = 0;
+
+    call->is_written = true;
+    pool_give(&call->connection->budget, call->fields);
+}
+
 /* --- refusals --- */
 
 /* Apply the rate limit for denials. Returns false, and counts the omission, if no line may be written. */
@@ -318,8 +355,16 @@ void api_audit_peer(struct api *api, const char *host, const char *why)
     audit_file_add(&api->audit.refusals, &fields);
 }
 
+void audit_stop(struct audit *audit)
+{
+    audit_upload_abandon(audit);
+    audit_tick(audit); /* writes the last count of omitted refusals */
+}
+
 void audit_tick(struct audit *audit)
 {
+    if (++audit->upload.silent_s > AUDIT_UPLOAD_SILENCE_S) audit_upload_abandon(audit);
+
     if (audit->refusals_left + AUDIT_REFUSALS_PER_SECOND <= AUDIT_REFUSALS_BURST)
         audit->refusals_left += AUDIT_REFUSALS_PER_SECOND;
 

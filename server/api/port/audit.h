@@ -17,6 +17,7 @@ struct connection;
 struct api;
 
 enum { AUDIT_REQUEST_BYTES_MAX = 256 << 10, AUDIT_FILE_BYTES_MAX = 16 << 20, AUDIT_REFUSALS_BURST = 256 };
+enum { AUDIT_UPLOAD_SILENCE_S = 10 }; /* after so long without a call, an upload is recorded as abandoned */
 
 struct audit_file {
     struct api *api;
@@ -35,6 +36,13 @@ struct audit {
     uint64_t omitted;       /* denials dropped by the rate limit since the last report */
     struct buffer line;     /* being written */
     struct buffer previous; /* the client, path and arguments of the last call */
+
+    /* The upload that has no line yet. A node receives only one file at a time. */
+    struct audit_upload {
+        char key[256];        /* identifies the client and the file */
+        struct buffer fields; /* of its last call; empty = there is no such upload */
+        unsigned silent_s;
+    } upload;
 };
 
 /* The audit log's part of a call. */
@@ -52,6 +60,9 @@ void audit_open(struct api *api);
 /* Call this when the API server has no handles any more: a running write counts as a handle. */
 void audit_close(struct audit *audit);
 
+/* Write the lines that are still held back. Call this when all calls have ended. */
+void audit_stop(struct audit *audit);
+
 /* Call once a second. */
 void audit_tick(struct audit *audit);
 
@@ -62,6 +73,11 @@ bool audit_request(struct audit_entry *call, const ProtobufCMessage *request);
 /* Write the line of such a call. Only the first outcome of a call counts. response  may be NULL */
 void audit_outcome(struct audit_entry *call, enum grpc_status status, const char *message,
                    const ProtobufCMessage *response);
+
+/* Merge the calls of an upload into one line. Call this before audit_outcome().
+ * key        identifies the client and the file
+ * continues  the node is receiving the file, so this call gets no line. Otherwise its line stands for the whole upload */
+void audit_upload_call(struct audit_entry *call, const char *key, bool continues);
 
 /* Write the line of a request that needs `operate` besides `read` or `write`, before the request runs. The line has all
  * bytes of the request, because an abridged request could hide its meaning.

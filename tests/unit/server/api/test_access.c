@@ -916,6 +916,52 @@ TEST(a_polled_action_gets_a_first_and_a_last_line_and_a_full_file_is_rotated) /*
     ck_assert_uint_eq(lines_with("audit.log.1", "SKIP"), 1);
 }
 
+/* Send ten chunks of the file whose SHA-256 consists of this byte. The node gives `last` as its answer to the last. */
+static void upload(struct client *client, uint8_t file, struct node_machine_result last)
+{
+    uint8_t sha256[32];
+    Lockstep__V1__ChangeMachineRequest request = LOCKSTEP__V1__CHANGE_MACHINE_REQUEST__INIT;
+    request.action = LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_STORE;
+    request.sha256 = (ProtobufCBinaryData){sizeof sha256, memset(sha256, file, sizeof sha256)};
+
+    for (request.offset = 0; request.offset < 10; request.offset++) {
+        const struct node_machine_result accepted = {.offset = request.offset + 1};
+        rig.node.machine_result = request.offset < 9 ? accepted : last;
+        ck_assert_int_eq(ask(client, RPC_CHANGE_MACHINE, &request.base)->status, GRPC_OK);
+    }
+}
+
+TEST(a_finished_or_rejected_upload_is_one_line) /* F7 */
+{
+    struct client *client = client_open(&rig, 0);
+
+    upload(client, 0xaa, (struct node_machine_result){.done = true});
+    upload(client, 0xbb, (struct node_machine_result){.error = LOCKSTEP_EINVAL, .offset = 9});
+    audit_stop(&rig.api->audit);
+
+    ck_assert_uint_eq(lines_with("audit.log", ""), 2);
+    ck_assert_uint_eq(lines_with("audit.log", "\"done\":true"), 1);
+    ck_assert_uint_eq(lines_with("audit.log", "\"failed\":true"), 1);
+}
+
+TEST(an_abandoned_upload_is_recorded_at_the_next_upload_after_a_silence_or_at_a_stop) /* F7 */
+{
+    const struct node_machine_result unfinished = {.offset = 10};
+    struct client *client = client_open(&rig, 0);
+
+    upload(client, 0xaa, unfinished);
+    upload(client, 0xbb, unfinished);
+    ck_assert_uint_eq(lines_with("audit.log", "\"sha256\":\"aaaa"), 1);
+
+    for (int i = 0; i <= AUDIT_UPLOAD_SILENCE_S; i++) audit_tick(&rig.api->audit);
+    ck_assert_uint_eq(lines_with("audit.log", "\"sha256\":\"bbbb"), 1);
+
+    upload(client, 0xcc, unfinished);
+    audit_stop(&rig.api->audit);
+    ck_assert_uint_eq(lines_with("audit.log", "\"outcome\":\"CANCELLED\""), 3);
+    ck_assert_uint_eq(lines_with("audit.log", ""), 3);
+}
+
 TEST(a_hanging_audit_file_stops_only_operators_and_loses_no_line) /* F7 */
 {
     char name[2000] = "";
