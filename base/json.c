@@ -102,8 +102,13 @@ void json_end(struct json *json)
 
 void json_text(struct json *json, const char *key, const char *text)
 {
+    json_sized_text(json, key, text, strlen(text));
+}
+
+void json_sized_text(struct json *json, const char *key, const char *text, size_t bytes)
+{
     json_value_begin(json, key);
-    json_put_string(json, (const uint8_t *)text, strlen(text));
+    json_put_string(json, (const uint8_t *)text, bytes);
 }
 
 /* Formats the digits by hand, because the server's loop writes thousands of numbers at a time and printf is slower. */

@@ -27,6 +27,8 @@ void json_array(struct json *json, const char *key);
 /* Close the innermost object or array. Closing the outermost ends the line and flushes. */
 void json_end(struct json *json);
 void json_text(struct json *json, const char *key, const char *text);
+/* The same for a text that may contain zero bytes. */
+void json_sized_text(struct json *json, const char *key, const char *text, size_t bytes);
 void json_number(struct json *json, const char *key, uint64_t value);
 void json_signed(struct json *json, const char *key, int64_t value);
 void json_decimal(struct json *json, const char *key, double value, int digits);

@@ -113,10 +113,10 @@ static const char *help_of(const struct command *command)
 
 static int set_output(struct cli *cli, const char *value)
 {
-    if (strcmp(value, "json") == 0)
-        cli->json = true;
-    else if (strcmp(value, "table") != 0)
+    if (strcmp(value, "json") != 0 && strcmp(value, "table") != 0)
         return cli_fail(cli, EXIT_USAGE, "--output", "choose json or table", "'%.60s' is not an output format", value);
+
+    cli->json = strcmp(value, "json") == 0;
     return EXIT_OK;
 }
 

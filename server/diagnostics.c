@@ -10,6 +10,7 @@
 #include "server/diagnostics.h"
 
 #include <errno.h>
+#include <limits.h>
 #include <pthread.h>
 #include <stdarg.h>
 #include <stdatomic.h>
@@ -21,6 +22,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/json.h"
 #include "base/queue.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
@@ -28,9 +30,17 @@
 
 enum { CLOSE_MS = 500 };
 
+/* A write of up to PIPE_BUF bytes is atomic, so the JSON lines of several threads or nodes never mix. */
+enum { LOG_JSON_FIELDS_BYTES_MAX = 256, LOG_JSON_MESSAGE_BYTES_MAX = PIPE_BUF - LOG_JSON_FIELDS_BYTES_MAX };
+
+static const char *const log_level_names[] = {"error", "warn", "info", "debug"};
+static const char *const log_journal_prefixes[] = {"<3>", "<4>", "<6>", "<7>"};
+
 struct line {
+    uint64_t time_ns;
     uint16_t bytes;
     uint16_t node_at; /* offset of the node name, after the time and level */
+    uint16_t message_at;
     enum node_log_level level;
     bool is_of_machine;
     char text[DIAGNOSTICS_LINE_BYTES_MAX + 1];
@@ -42,6 +52,7 @@ struct diagnostics {
     pthread_t thread;
     int fd;
     bool debug;
+    bool is_json;
     bool to_journal; /* fd leads to systemd's journal */
     char node[64];
     _Atomic uint64_t dropped;
@@ -88,23 +99,6 @@ bool diagnostics_copy_kept(struct diagnostics *log, struct buffer *to)
     return true;
 }
 
-/* Write one line. For journald, which adds its own timestamp, the time and level are replaced by a syslog priority
- * prefix. */
-static void log_line_write(struct diagnostics *log, struct line *line)
-{
-    static const char *const prefixes[] = {"<3>", "<4>", "<6>", "<7>"};
-    size_t from = 0;
-
-    /* The state machine's output may contain application data, and so stays out of support bundles. */
-    if (!line->is_of_machine) log_line_keep(log, line);
-    if (log->to_journal) {
-        /* Overwrite the end of the time and level with the prefix, and write from there. */
-        from = line->node_at - strlen(prefixes[line->level]);
-        memcpy(line->text + from, prefixes[line->level], line->node_at - from);
-    }
-    log_write_all(log->fd, line->text + from, line->bytes - from);
-}
-
 /* Whether the descriptor leads to journald. JOURNAL_STREAM is inherited even if stderr is redirected, so compare the
  * device and inode. */
 static bool log_is_journal(int fd)
@@ -118,17 +112,105 @@ static bool log_is_journal(int fd)
     return strcmp(stream, own) == 0;
 }
 
+/* How many bytes of the message fit into one JSON line, in whole characters. */
+static size_t log_json_fitting_bytes(const uint8_t *message, size_t bytes)
+{
+    size_t at = 0, escaped_bytes = 0;
+
+    while (at < bytes) {
+        const bool is_plain = message[at] >= ' ' && message[at] <= '~' && message[at] != '"' && message[at] != '\\';
+        escaped_bytes += is_plain ? 1 : strlen("\\u0000"); /* no character takes more */
+        if (escaped_bytes > LOG_JSON_MESSAGE_BYTES_MAX) break;
+
+        const size_t character_bytes = text_utf8_bytes(message + at, bytes - at);
+        at += character_bytes > 0 ? character_bytes : 1;
+    }
+    return at;
+}
+
+size_t diagnostics_write_json_part(int fd, struct diagnostics_record record)
+{
+    const size_t bytes = log_json_fitting_bytes((const uint8_t *)record.message, record.message_bytes);
+
+    /* The limit is below the capacity, so the buffer never replaces this memory. */
+    uint8_t memory[PIPE_BUF + 1];
+    struct buffer line = {.memory = memory, .capacity_bytes = sizeof memory, .limit_bytes = PIPE_BUF};
+    const char *prefix = log_is_journal(fd) ? log_journal_prefixes[record.level] : "";
+    (void)buffer_append(&line, prefix, strlen(prefix));
+
+    struct json json = json_to_buffer(&line);
+    json_object(&json, NULL);
+    json_text(&json, "time", text_write_time(record.time_ns, 3).text);
+    json_text(&json, "level", log_level_names[record.level]);
+    json_text(&json, "node", record.node);
+    json_text(&json, "module", record.module);
+    json_sized_text(&json, "message", record.message, bytes);
+    if (bytes < record.message_bytes) json_bool(&json, "partial", true);
+    json_end(&json);
+
+    log_write_all(fd, (const char *)buffer_bytes(&line), buffer_count(&line));
+    return bytes;
+}
+
+void diagnostics_write_json(int fd, struct diagnostics_record record)
+{
+    do {
+        const size_t bytes = diagnostics_write_json_part(fd, record);
+        record.message += bytes;
+        record.message_bytes -= bytes;
+    } while (record.message_bytes > 0);
+}
+
+static void log_line_write_json(const struct diagnostics *log, const struct line *line)
+{
+    char module[64];
+    const char *module_text = line->text + line->node_at + strlen(log->node) + strlen(" ");
+    (void)snprintf(module, sizeof module, "%.*s", (int)strcspn(module_text, ":"), module_text);
+
+    const size_t newline_at = line->bytes - 1u;
+    diagnostics_write_json(log->fd, (struct diagnostics_record){.time_ns = line->time_ns,
+                                                                .level = line->level,
+                                                                .node = log->node,
+                                                                .module = module,
+                                                                .message = line->text + line->message_at,
+                                                                .message_bytes = newline_at - line->message_at});
+}
+
+/* Write one line. For journald, which adds its own timestamp, the time and level are replaced by a syslog priority
+ * prefix. */
+static void log_line_write(struct diagnostics *log, struct line *line)
+{
+    size_t from = 0;
+
+    /* The state machine's output may contain application data, and so stays out of support bundles. */
+    if (!line->is_of_machine) log_line_keep(log, line);
+    if (log->is_json) {
+        log_line_write_json(log, line);
+        return;
+    }
+
+    if (log->to_journal) {
+        /* Overwrite the end of the time and level with the prefix, and write from there. */
+        from = line->node_at - strlen(log_journal_prefixes[line->level]);
+        memcpy(line->text + from, log_journal_prefixes[line->level], line->node_at - from);
+    }
+    log_write_all(log->fd, line->text + from, line->bytes - from);
+}
+
 static void line_make(const struct diagnostics *log, struct line *line, enum node_log_level level, const char *module,
                       const char *text)
 {
-    static const char *const levels[] = {"error", "warn", "info", "debug"};
-    size_t at = (size_t)snprintf(line->text, sizeof line->text, "%s %s ",
-                                 text_write_time(clock_read_ns(CLOCK_REALTIME), 3).text, levels[level]);
+    line->time_ns = clock_read_ns(CLOCK_REALTIME);
+    size_t at = (size_t)snprintf(line->text, sizeof line->text, "%s %s ", text_write_time(line->time_ns, 3).text,
+                                 log_level_names[level]);
     line->node_at = (uint16_t)at;
     line->level = level;
     line->is_of_machine = strcmp(module, NODE_MODULE_MACHINE) == 0 || strcmp(module, NODE_MODULE_DRY_RUN) == 0;
 
-    int more = snprintf(line->text + at, sizeof line->text - at, "%s %s: %s", log->node, module, text);
+    at += (size_t)snprintf(line->text + at, sizeof line->text - at, "%s %s: ", log->node, module);
+    line->message_at = (uint16_t)at;
+
+    int more = snprintf(line->text + at, sizeof line->text - at, "%s", text);
     size_t bytes = at + (size_t)more;
     if (bytes > DIAGNOSTICS_LINE_BYTES_MAX) bytes = DIAGNOSTICS_LINE_BYTES_MAX;
 
@@ -182,14 +264,15 @@ static void *log_thread_run(void *context)
     return NULL;
 }
 
-int diagnostics_open(const char *node, int fd, bool debug, struct diagnostics **ret)
+int diagnostics_open(const char *node, int fd, unsigned flags, struct diagnostics **ret)
 {
     struct diagnostics *log = calloc(1, sizeof *log);
     if (log == NULL) return LOCKSTEP_ENOMEM;
 
     pthread_mutex_init(&log->kept_lock, NULL);
     log->fd = fd;
-    log->debug = debug;
+    log->debug = (flags & DIAGNOSTICS_DEBUG) != 0;
+    log->is_json = (flags & DIAGNOSTICS_JSON) != 0;
     log->to_journal = log_is_journal(fd);
     (void)snprintf(log->node, sizeof log->node, "%s", node);
 

@@ -28,6 +28,7 @@ lib_server = static_library(
   'digests.c',
   'host.c',
   'folders.c',
+  'log_capture.c',
   'loop.c',
   'machine_process.c',
   'memory_plan.c',

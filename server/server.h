@@ -44,6 +44,7 @@ struct server_options {
     struct server_tls_options tls;
 
     bool keeps_quorum;      /* SIGTERM waits until the cluster can spare this node */
+    bool logs_json;         /* every line on stderr is a JSON object */
     bool confines;          /* sandbox the state machine (X12); server_run() derives node.confinement */
     bool checks_file_modes; /* reject files and directories that other users can write (F15) */
     bool insecure;          /* any address may be bound without TLS (TL5) */
@@ -106,5 +107,8 @@ bool server_setting_describe(unsigned number, struct server_setting *ret);
 
 /* Run the node until shutdown or failure, and return the exit code. Errors and advice go to stderr. */
 int server_run(const struct server_options *options);
+
+/* Write the reason for a failed start to stderr, as a line of the JSON log. node  "" = not known yet */
+void server_log_error_json(const char *node, const char *why);
 
 #endif

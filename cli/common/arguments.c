@@ -30,6 +30,11 @@ void cli_complain(const char *what, const char *why, const char *advice)
 static int error_print(const struct cli *cli, int code, const char *error, const char *what, const char *advice,
                        const char *why)
 {
+    if (cli->json && cli->command != NULL && cli->command->fail_json != NULL) {
+        cli->command->fail_json(what, why, advice);
+        return code;
+    }
+
     cli_complain(what, why, advice);
     if (cli->json) output_print_only(OUTPUT(Error, .error = error, .what = what, .text = why, .exit = code));
     return code;

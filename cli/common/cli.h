@@ -71,9 +71,12 @@ struct command {
     const struct cli_flag *flags; /* NULL = none */
     int variant;                  /* tells apart the commands that share a `run` */
     int (*run)(struct cli *cli);  /* returns the exit code */
+
+    /* With -o json, this replaces both forms of an error: the text and the Error message. NULL = print those. */
+    void (*fail_json)(const char *what, const char *why, const char *advice);
 };
 
-/* All commands, in the order of help. Each is a `const struct command` in a directory of cli/, or of an extension.
+/* All commands, in their order within a group of help. Each is a `const struct command` in a directory of cli/, or of an extension.
  * meson generates cli/extensions.h, with EXTENSION_COMMANDS, and a macro such as WITH_SQL(present, absent) for each
  * extension. That macro selects one of two help texts, so that help offers only what this binary has. */
 #define CLI_COMMANDS(X)                                                                                                \

@@ -42,6 +42,7 @@ static int serve_run(struct cli *cli)
     int code = serve_options_read(cli, &options);
     if (code != EXIT_OK) return code;
 
+    options.logs_json = cli->json;
     options.keeps_quorum = cli->values[KEEP_QUORUM] != NULL;
     options.node.is_read_only |= cli->values[READ_ONLY] != NULL;
 
@@ -55,8 +56,19 @@ static int serve_run(struct cli *cli)
     return server_run(&options);
 }
 
+/* A log collector reads both standard output and standard error, so an error must be a log line like any other. */
+static void serve_fail_json(const char *what, const char *why, const char *advice)
+{
+    char message[2 * SERVER_WHY_BYTES_MAX];
+    const bool has_advice = advice != NULL && advice[0] != 0;
+
+    snprintf(message, sizeof message, "%s: %s%s%s", what, why, has_advice ? "; " : "", has_advice ? advice : "");
+    server_log_error_json("", message);
+}
+
 const struct command command_serve = {
     .name = "serve",
+    .group = HELP_GROUP_SETUP,
     .text = "run one node in the foreground",
     .details = "Runs a node and logs to standard error. A node with an empty data directory waits until you run "
                "'lockstep cluster init' or add it to an existing cluster.\n"
@@ -64,6 +76,7 @@ const struct command command_serve = {
                "Flags override environment variables such as LOCKSTEP_LIMITS_RING=32MiB, which override the "
                "configuration file. See 'lockstep help settings'. Certificates and [access] are reloaded when their "
                "files change, and on SIGHUP.\n"
+               "With -o json, each log line is a JSON object with time, level, node, module and message.\n"
                "On SIGTERM, the node transfers leadership, finishes the requests in progress, and exits.\n"
                "A changed plugin does not take effect until you run 'lockstep machine upgrade --configured'. Use "
                "--substitute-for only with a plugin that produces the same effect, reply and hash for every earlier "
@@ -77,4 +90,5 @@ const struct command command_serve = {
     .overrides = true,
     .flags = flags,
     .run = serve_run,
+    .fail_json = serve_fail_json,
 };

@@ -70,6 +70,7 @@ system_tests = {
   'issuer': ['issuer'],
   'journal_dir': ['journal_dir'],
   'json': ['json'],
+  'json_output': ['json_output'],
   'kill_3': ['kill', 'KillsOfThree'],
   'kill_5': ['kill', 'KillsOfFive'],
   'kill_loop': ['kill', 'OneInALoop', 'ThreeInALoop'],

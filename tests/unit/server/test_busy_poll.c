@@ -194,7 +194,7 @@ static uint64_t poller_iterate_until_event(void *context)
 
 static void poller_run(struct poller *poller, uint64_t limit_ns, uint64_t (*iterate)(void *context))
 {
-    ck_assert_int_eq(diagnostics_open("n1", open("/dev/null", O_WRONLY | O_CLOEXEC), false, &poller->log), 0);
+    ck_assert_int_eq(diagnostics_open("n1", open("/dev/null", O_WRONLY | O_CLOEXEC), 0, &poller->log), 0);
     ck_assert_int_eq(loop_open(poller->log, &poller->loop), 0);
     ck_assert_int_eq(pipe(poller->pipe), 0);
     ck_assert_int_eq(uv_poll_init(loop_uv(poller->loop), &poller->reader, poller->pipe[0]), 0);

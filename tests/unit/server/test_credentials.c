@@ -25,7 +25,7 @@ static void set_up(void)
     certificates_open(&made, "demo");
     certificates_files(&made, HOLDER_NODE, "n1");
     snprintf(path, sizeof path, "%s/lockstep.toml", made.folder);
-    ck_assert_int_eq(diagnostics_open("n1", STDERR_FILENO, false, &lines), 0);
+    ck_assert_int_eq(diagnostics_open("n1", STDERR_FILENO, 0, &lines), 0);
     credentials = NULL;
 }
 

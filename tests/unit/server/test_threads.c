@@ -171,7 +171,7 @@ static void take_stop(void *context, int number)
 static struct diagnostics *quiet_log(void)
 {
     struct diagnostics *log;
-    ck_assert_int_eq(diagnostics_open("n1", open("/dev/null", O_WRONLY | O_CLOEXEC), false, &log), 0);
+    ck_assert_int_eq(diagnostics_open("n1", open("/dev/null", O_WRONLY | O_CLOEXEC), 0, &log), 0);
     return log;
 }
 
@@ -508,7 +508,7 @@ TEST(line_has_time_level_node_module_and_text)
     char text[4096];
     struct diagnostics *log;
     ck_assert_int_eq(pipe(ends), 0);
-    ck_assert_int_eq(diagnostics_open("n2", ends[1], false, &log), 0);
+    ck_assert_int_eq(diagnostics_open("n2", ends[1], 0, &log), 0);
     diagnostics_line(log, NODE_LOG_DEBUG, "node", "not shown");
     diagnostics_format(log, NODE_LOG_INFO, "node", "elected: term=%d", 7);
     diagnostics_line(log, NODE_LOG_ERROR, "journal", "a\nb\x1b[31m");
@@ -531,7 +531,7 @@ TEST(long_line_is_truncated_and_stays_one_line)
     memset(line, 'x', sizeof line - 1);
     line[sizeof line - 1] = 0;
     ck_assert_int_eq(pipe(ends), 0);
-    ck_assert_int_eq(diagnostics_open("n2", ends[1], false, &log), 0);
+    ck_assert_int_eq(diagnostics_open("n2", ends[1], 0, &log), 0);
     diagnostics_line(log, NODE_LOG_INFO, "node", line);
     read_until(ends[0], text, sizeof text, "\n");
     diagnostics_close(log);
@@ -548,7 +548,7 @@ TEST(the_last_lines_are_kept_but_none_of_the_machine)
     struct diagnostics *log;
     struct buffer kept;
     ck_assert_int_eq(pipe(ends), 0);
-    ck_assert_int_eq(diagnostics_open("n2", ends[1], false, &log), 0);
+    ck_assert_int_eq(diagnostics_open("n2", ends[1], 0, &log), 0);
     for (int i = 0; i < DIAGNOSTICS_LINES_KEPT + 6; i++) {
         diagnostics_format(log, NODE_LOG_INFO, i == 77 ? NODE_MODULE_MACHINE : "node", "number %d", i);
         ck_assert_int_gt(read(ends[0], text, sizeof text), 0);
@@ -579,7 +579,7 @@ TEST(blocked_stderr_drops_lines_counts_them_and_stalls_nobody)
     char *text = calloc(1, 4 << 20);
     struct diagnostics *log;
     ck_assert_int_eq(pipe(ends), 0);
-    ck_assert_int_eq(diagnostics_open("n2", ends[1], false, &log), 0);
+    ck_assert_int_eq(diagnostics_open("n2", ends[1], 0, &log), 0);
     long waits = waits_so_far();
     for (unsigned i = 0; i < 5000; i++) diagnostics_format(log, NODE_LOG_INFO, "node", "line %u %0500d", i, 0);
     ck_assert_int_lt(waits_so_far() - waits, 1000);
@@ -602,7 +602,7 @@ TEST(closing_a_log_that_nobody_reads_does_not_hang)
     int ends[2];
     struct diagnostics *log;
     ck_assert_int_eq(pipe(ends), 0);
-    ck_assert_int_eq(diagnostics_open("n2", ends[1], false, &log), 0);
+    ck_assert_int_eq(diagnostics_open("n2", ends[1], 0, &log), 0);
     for (unsigned i = 0; i < 500; i++) diagnostics_format(log, NODE_LOG_INFO, "node", "%0500d", i);
     slept_ns = 0;
     diagnostics_close(log);
