@@ -27,12 +27,40 @@ TAG = yaml.safe_load((CHART / "values.yaml").read_text())["image"]
 NEXT_IMAGE = programs.FOLDER / "next/build/package/lockstep-image.tar"
 SMALL = {"resources": {"requests": {"cpu": "10m", "memory": "64Mi"}}, "settings": "[limits]\nring = '8MiB'"}
 
+PLATFORM = {
+    "commonLabels": {"team": "shop", "cost-center": 12345678},
+    "commonAnnotations": {"owner": "a: b\n'c'"},
+    "podLabels": {"mesh": True},
+    "podAnnotations": {"scrape": "yes"},
+    "service": {"labels": {"exposed": "no"}, "annotations": {"balancer": "internal"}},
+    "storage": {"labels": {"tier": "fast"}, "annotations": {"encrypted": "yes"}},
+    "backup": {"labels": {"tier": "slow"}, "annotations": {"encrypted": "yes"}, "offsite": {"remote": "offsite:demo"}},
+    "serviceAccount": {"create": True, "annotations": {"role": "shop"}},
+    "priorityClassName": "critical",
+    "extraEnv": [{"name": "HTTPS_PROXY", "value": "proxy:3128"}],
+    "extraVolumes": [{"name": "roots", "configMap": {"name": "roots"}}],
+    "extraVolumeMounts": [{"name": "roots", "mountPath": "/etc/ssl/certs"}],
+    "extraInitContainers": [{"name": "prepare", "image": "prepare"}],
+    "extraContainers": [{"name": "agent", "image": "agent"}],
+}
+
+# Together, these make every kind of object and pod.
+VARIANTS = (
+    "backup.enabled=true,shards=2,monitoring.podMonitor=true,monitoring.alerts=true",
+    "certificates.mode=none,restore.enabled=true",
+    "certificates.mode=cert-manager,restore.enabled=true,restore.offsite=true",
+)
+
 
 class Rendered(Case):
     """The parts of the chart for which the test's Kubernetes lacks the operators."""
 
-    def render(self, values):
-        code, out, errors = process.run([conda.program("helm"), "template", "demo", CHART, "--set", values])
+    def helm(self, values, file=None):
+        command = [conda.program("helm"), "template", "demo", CHART, "--values", "-", "--set", values]
+        return process.run(command, stdin=json.dumps(file or {}).encode())
+
+    def render(self, values, file=None):
+        code, out, errors = self.helm(values, file)
         self.assertEqual(code, 0, errors)
         return {
             (document["kind"], document["metadata"]["name"]): document
@@ -62,6 +90,69 @@ class Rendered(Case):
         self.assertIn("ScheduleAnyway", str(self.render("nodes=3")))
         self.assertIn("DoNotSchedule", str(self.render("zoneSpread=required")))
         self.assertNotIn("topologySpreadConstraints", str(self.render("zoneSpread=none")))
+
+    def check_metadata(self, found, labels, annotations):
+        self.assertLessEqual(labels.items(), found["metadata"]["labels"].items(), found)
+        self.assertLessEqual(annotations.items(), found["metadata"]["annotations"].items(), found)
+
+    def check_pod(self, pod, is_job):
+        self.assertEqual((pod["serviceAccountName"], pod["priorityClassName"]), ("demo", "critical"))
+        self.assertIn(PLATFORM["extraVolumes"][0], pod["volumes"])
+        self.assertEqual(pod["initContainers"][0], PLATFORM["extraInitContainers"][0])
+        self.assertEqual(pod["containers"][0]["name"], "lockstep")  # the default of `kubectl exec`
+
+        (sidecar,) = PLATFORM["extraContainers"]
+        self.assertEqual(sidecar in pod["containers"], not is_job)
+        self.assertEqual({**sidecar, "restartPolicy": "Always"} in pod["initContainers"], is_job)
+
+        for container in pod["initContainers"] + pod["containers"]:
+            if container["image"] == TAG:
+                self.assertIn(PLATFORM["extraEnv"][0], container["env"])
+                self.assertIn(PLATFORM["extraVolumeMounts"][0], container["volumeMounts"])
+
+    def test_every_object_and_every_pod_gets_the_values_of_a_platform_team(self):
+        labels, annotations = {"team": "shop", "cost-center": "12345678"}, PLATFORM["commonAnnotations"]
+        pods = set()
+
+        for values in VARIANTS:
+            objects = self.render(values, PLATFORM)
+            self.check_metadata(objects["ServiceAccount", "demo"], {}, {"role": "shop"})
+
+            for (kind, name), found in objects.items():
+                if kind == "PersistentVolumeClaim":
+                    tier = "slow" if name == "demo-backup" else "fast"
+                    self.check_metadata(found, {"tier": tier}, {"encrypted": "yes", "helm.sh/resource-policy": "keep"})
+                if not name.startswith("data-"):
+                    self.check_metadata(found, labels, annotations)
+                if kind == "Service":
+                    self.check_metadata(found, **PLATFORM["service"])
+                if kind in ("StatefulSet", "Deployment", "Job"):
+                    template = found["spec"]["template"]
+                    self.check_metadata(template, {**labels, "mesh": "true"}, {**annotations, "scrape": "yes"})
+                    self.check_pod(template["spec"], kind == "Job")
+                    pods.add(name)
+
+        self.assertEqual(pods, {"demo", "demo-s2", "demo-ops", "demo-backup", "demo-init-1", "demo-restore-1"})
+
+    def test_common_labels_stay_out_of_the_fields_that_an_upgrade_cannot_change(self):
+        plain = self.render("nodes=3")["StatefulSet", "demo"]["spec"]
+        labelled = self.render("nodes=3", PLATFORM)["StatefulSet", "demo"]["spec"]
+
+        self.assertEqual(labelled["selector"], plain["selector"])
+        self.assertEqual(plain["volumeClaimTemplates"][0]["metadata"], {"name": "data"})
+        self.assertEqual(labelled["volumeClaimTemplates"][0]["metadata"], {"name": "data", **PLATFORM["storage"]})
+
+    def test_a_label_that_the_chart_selects_by_is_rejected(self):
+        code, _, errors = self.helm(
+            "backup.enabled=true", {"backup": {"labels": {"app.kubernetes.io/instance": "demo"}}}
+        )
+        self.assertNotEqual(code, 0)
+        self.assertIn("app.kubernetes.io/instance; remove it", errors)
+
+    def test_a_value_selects_the_json_log(self):
+        (node,) = self.render("logFormat=json")["StatefulSet", "demo"]["spec"]["template"]["spec"]["containers"]
+        self.assertEqual(node["args"][-2:], ["--output", "json"])
+        self.assertIn("text or json", self.helm("logFormat=yaml")[2])
 
     def test_each_shard_is_a_job_that_the_alerts_cover(self):
         objects = self.render("shards=2,monitoring.podMonitor=true,monitoring.alerts=true")

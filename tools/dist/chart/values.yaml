@@ -11,7 +11,7 @@ shards: 1 # above 1, the machine must be one of entities
 init: true
 stopped: false # run no node and no backup; the volumes stay
 
-storage: {size: 10Gi, className: ""} # of each node; Kubernetes lets neither change later
+storage: {size: 10Gi, className: "", labels: {}, annotations: {}} # of each node; Kubernetes lets none of these change later
 resources: # of each node
   requests: {cpu: 500m, memory: 512Mi}
   limits: {memory: 2Gi}
@@ -24,6 +24,26 @@ tolerations: []
 gracePeriodSeconds: 3600 # a pod that the cluster cannot spare waits so long before it is killed
 minReadySeconds: 30 # a rollout waits after each pod, until the name service's caches have forgotten that pod's old address
 settings: "" # more tables for lockstep.toml, such as "[raft]\nelection_timeout = '1s'"
+logFormat: text # of the nodes; json writes one object for each line
+
+commonLabels: {} # on all objects and pods; the nodes' volume claims get only those of `storage`
+commonAnnotations: {}
+service: {labels: {}, annotations: {}} # of all Services
+
+# These apply to every pod: the nodes, the operator's client, the backup, and the Jobs.
+podLabels: {}
+podAnnotations: {}
+priorityClassName: ""
+serviceAccount:
+  create: false
+  name: "" # by default the release's name with `create`, and otherwise the namespace's default account
+  annotations: {}
+  automount: false # lockstep itself never calls the Kubernetes API
+extraEnv: [] # for each of the chart's own containers
+extraVolumeMounts: [] # likewise
+extraVolumes: []
+extraInitContainers: []
+extraContainers: [] # in a Job these are native sidecars, so that the Job can finish; that needs Kubernetes 1.29
 
 certificates:
   mode: own # own: the chart makes a CA; cert-manager: needs its csi-driver, too; none
@@ -40,6 +60,8 @@ backup:
   keep: 7d
   size: 50Gi
   className: "" # choose a class that does not fail together with the nodes' volumes
+  labels: {} # of the backup's volume claim
+  annotations: {}
   offsite: # docs/disaster-recovery.md
     remote: "" # an rclone remote and a path, such as offsite:demo; by default, nothing is copied
     secret: rclone # the Secret that has rclone.conf

@@ -15,13 +15,57 @@
 app.kubernetes.io/name: lockstep, app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}, app.kubernetes.io/component: {{ index . 1 | quote }}
 {{- end }}
 
+{{/* The labels and annotations of an object. Keys: root; values, with the user's labels and annotations for this kind of object;
+     labels, as text, and annotations, which are the chart's own; immutable, which leaves out the common ones; allowsAnyLabel. */}}
+{{- define "lockstep.metadata" -}}
+{{ $values := .values | default dict }}{{ $common := .immutable | default false | ternary dict .root.Values -}}
+{{ $labels := merge dict ($values.labels | default dict) ($common.commonLabels | default dict) -}}
+{{/* The restore in the guide deletes claims by such a label, and must not find the backup's claim. */ -}}
+{{ range list "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" "lockstep-client" -}}
+{{ if and (hasKey $labels .) (not $.allowsAnyLabel) }}{{ fail (print "the chart selects objects by the label " . "; remove it from your values") }}{{ end -}}
+{{ end -}}
+{{ $labels = merge (printf "{%s}" (.labels | default "") | fromYaml) $labels -}}
+{{ $annotations := merge dict (.annotations | default dict) ($values.annotations | default dict) ($common.commonAnnotations | default dict) -}}
+{{ range $field, $pairs := dict "labels" $labels "annotations" $annotations }}{{ if $pairs }}
+{{ $field }}:
+{{- range $key, $value := $pairs }}
+  {{ quote $key }}: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
+{{- end }}
+{{- end }}{{ end }}
+{{- end }}
+
+{{/* The same for a pod. Keys: root, labels, annotations. */}}
+{{- define "lockstep.podMetadata" -}}
+{{ include "lockstep.metadata" (set . "values" (dict "labels" .root.Values.podLabels "annotations" .root.Values.podAnnotations)) }}
+{{- end }}
+
+{{/* The user's items for one of the chart's lists, if there are any. Argument: a value such as extraEnv. */}}
+{{- define "lockstep.extra" }}{{ range . }}
+- {{ toJson . }}
+{{- end }}{{ end }}
+
+{{/* The user's items for initContainers. A Job would wait forever for an ordinary sidecar. Arguments: the root, and whether the pod is a Job's. */}}
+{{- define "lockstep.extraInit" -}}
+{{ include "lockstep.extra" (first .).Values.extraInitContainers }}
+{{- if index . 1 }}{{ range (first .).Values.extraContainers }}
+- {{ merge (dict "restartPolicy" "Always") . | toJson }}
+{{- end }}{{ end }}
+{{- end }}
+
 {{/* The clients, as YAML. The leader of a shard runs a relay, which is a client of all shards. */}}
 {{- define "lockstep.access" -}}
 {{ merge dict .Values.access (ternary (dict "relay" (list "monitor" "read" "write" "shard")) dict (gt (int .Values.shards) 1)) | toYaml }}
 {{- end }}
 
 {{- define "lockstep.pod" -}}
-automountServiceAccountToken: false
+{{ $account := .Values.serviceAccount | default dict -}}
+automountServiceAccountToken: {{ $account.automount | default false }}
+{{- if or $account.create $account.name }}
+serviceAccountName: {{ $account.name | default .Release.Name | quote }}
+{{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 enableServiceLinks: false # their variables would begin with LOCKSTEP_, like lockstep's settings
 imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
@@ -71,22 +115,29 @@ env:
 - {name: RCLONE_CONFIG, value: /etc/rclone/rclone.conf}
 - {name: OFFSITE_REMOTE, value: {{ .Values.backup.offsite.remote | quote }}}
 - {name: OFFSITE_KEEP, value: {{ .Values.backup.offsite.keep | quote }}}
+{{- include "lockstep.extra" .Values.extraEnv }}
 volumeMounts:
 - {name: backup, mountPath: /backup, readOnly: true}
 - {name: rclone, mountPath: /etc/rclone, readOnly: true}
 - {name: offsite, mountPath: /offsite}
+{{- include "lockstep.extra" .Values.extraVolumeMounts }}
 {{- end }}
 
-{{/* The template of a client's pod. Keys: root, component, client, shard, command; claim, which is mounted at /backup; restart. */}}
+{{/* The template of a client's pod. Keys: root, component, client, shard, command; claim, which is mounted at /backup; restart, only in a Job. */}}
 {{- define "lockstep.client" -}}
 {{ $hasTls := ne .root.Values.certificates.mode "none" -}}
+{{ $isJob := hasKey . "restart" -}}
 {{ $hasOffsite := and .claim .root.Values.backup.offsite.remote -}}
 metadata:
-  labels: { {{ include "lockstep.labels" (list .root .component) }}, lockstep-client: "true" }
+  {{- $labels := print (include "lockstep.labels" (list .root .component)) `, lockstep-client: "true"` }}
+  {{- include "lockstep.podMetadata" (dict "root" .root "labels" $labels) | indent 2 }}
 spec:
   {{- include "lockstep.pod" .root | nindent 2 }}
   restartPolicy: {{ .restart | default "Always" }}
   terminationGracePeriodSeconds: {{ .claim | empty | ternary 1 30 }}
+  {{- with include "lockstep.extraInit" (list .root $isJob) }}
+  initContainers: {{- indent 2 . }}
+  {{- end }}
   containers:
   - command: {{ toJson .command }}
     {{- include "lockstep.container" .root | nindent 4 }}
@@ -99,6 +150,7 @@ spec:
     - {name: LOCKSTEP_CERTIFICATE, value: /etc/lockstep-tls/tls.crt}
     - {name: LOCKSTEP_KEY, value: /etc/lockstep-tls/tls.key}
     {{- end }}
+    {{- include "lockstep.extra" .root.Values.extraEnv | indent 4 }}
     volumeMounts:
     {{- if $hasTls }}
     - {name: tls, mountPath: /etc/lockstep-tls, readOnly: true}
@@ -106,8 +158,12 @@ spec:
     {{- if .claim }}
     - {name: backup, mountPath: /backup}
     {{- end }}
+    {{- include "lockstep.extra" .root.Values.extraVolumeMounts | indent 4 }}
   {{- if $hasOffsite }}
   - {{ include "lockstep.offsite" .root | indent 4 | trim }}
+  {{- end }}
+  {{- if not $isJob }}
+  {{- include "lockstep.extra" .root.Values.extraContainers | indent 2 }}
   {{- end }}
   volumes:
   {{- if $hasTls }}
@@ -120,6 +176,7 @@ spec:
   - {{ include "lockstep.rclone" .root }}
   - {name: offsite, emptyDir: {}}
   {{- end }}
+  {{- include "lockstep.extra" .root.Values.extraVolumes | indent 2 }}
 {{- end }}
 
 {{/* The spec of a claim. Argument: the values `storage` or `backup`. */}}

@@ -9,6 +9,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}-ca
+  {{- include "lockstep.metadata" (dict "root" $) | indent 2 }}
 data: {tls.crt: {{ b64enc $ca.Cert }}, tls.key: {{ b64enc $ca.Key }}}
 {{- range $shard := include "lockstep.shards" . | splitList " " }}
 ---
@@ -16,6 +17,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $shard }}-nodes
+  {{- include "lockstep.metadata" (dict "root" $) | indent 2 }}
 data:
   ca.crt: {{ b64enc $ca.Cert }}
   {{- range until (int $.Values.nodes) }}
@@ -32,6 +34,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}-client-{{ $client }}
+  {{- include "lockstep.metadata" (dict "root" $) | indent 2 }}
 data: {ca.crt: {{ b64enc $ca.Cert }}, tls.crt: {{ b64enc $made.Cert }}, tls.key: {{ b64enc $made.Key }}}
 {{- end }}
 
@@ -42,6 +45,7 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: {{ $name }}-client-{{ $client }}
+  {{- include "lockstep.metadata" (dict "root" $) | indent 2 }}
 spec:
   commonName: {{ $name }}-client-{{ $client }}
   secretName: {{ $name }}-client-{{ $client }}
@@ -54,12 +58,14 @@ apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
   name: {{ $name }}-self-signed
+  {{- include "lockstep.metadata" (dict "root" $) | indent 2 }}
 spec: {selfSigned: {}}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: {{ $name }}-ca
+  {{- include "lockstep.metadata" (dict "root" $) | indent 2 }}
 spec:
   isCA: true
   commonName: {{ $name }}-ca
@@ -72,6 +78,7 @@ apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
   name: {{ $name }}
+  {{- include "lockstep.metadata" (dict "root" $) | indent 2 }}
 spec: {ca: {secretName: {{ $name }}-ca}}
 {{- end }}
 {{- end }}

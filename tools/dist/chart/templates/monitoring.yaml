@@ -4,7 +4,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ $shard }}
-  labels: {{ toJson $.Values.monitoring.labels }}
+  {{- include "lockstep.metadata" (dict "root" $ "values" $.Values.monitoring "allowsAnyLabel" true) | indent 2 }}
 spec:
   selector: {matchLabels: { {{ include "lockstep.labels" (list $ $shard) }} }}
   podMetricsEndpoints:
@@ -19,7 +19,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ .Release.Name }}-backup
-  labels: {{ toJson .Values.monitoring.labels }}
+  {{- include "lockstep.metadata" (dict "root" $ "values" $.Values.monitoring "allowsAnyLabel" true) | indent 2 }}
 spec:
   selector: {matchLabels: { {{ include "lockstep.labels" (list . (print .Release.Name "-backup")) }} }}
   podMetricsEndpoints:
@@ -33,7 +33,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ .Release.Name }}
-  labels: {{ toJson .Values.monitoring.labels }}
+  {{- include "lockstep.metadata" (dict "root" $ "values" $.Values.monitoring "allowsAnyLabel" true) | indent 2 }}
 spec:
   {{- .Files.Get "alerts.yml" | nindent 2 }}
 {{- end }}

@@ -2,6 +2,8 @@
 {{- if or (lt (int .Values.nodes) 1) (gt (int .Values.nodes) 15) }}{{ fail "nodes must be 1 to 15; to stop all pods, set stopped=true" }}{{ end }}
 {{- $zoneSpread := .Values.zoneSpread | default "preferred" }}
 {{- if not (has $zoneSpread (list "preferred" "required" "none")) }}{{ fail "zoneSpread must be preferred, required or none" }}{{ end }}
+{{- $logFormat := .Values.logFormat | default "text" }}
+{{- if not (has $logFormat (list "text" "json")) }}{{ fail "logFormat must be text or json" }}{{ end }}
 {{- $hasTls := ne .Values.certificates.mode "none" }}
 {{- $hasRelay := and $hasTls (gt (int .Values.shards) 1) }}
 # For clients: leads to a node that is ready.
@@ -9,6 +11,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-client
+  {{- include "lockstep.metadata" (dict "root" $ "values" $.Values.service) | indent 2 }}
 spec:
   selector: { {{ include "lockstep.labels" (list . .Release.Name) }} }
   ports: [{name: client, port: 7401}]
@@ -20,6 +23,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $shard }}
+  {{- include "lockstep.metadata" (dict "root" $) | indent 2 }}
 data:
   lockstep.toml: |
     {{- $settings | nindent 4 }}
@@ -34,6 +38,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $shard }}
+  {{- include "lockstep.metadata" (dict "root" $ "values" $.Values.service) | indent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -45,6 +50,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ $shard }}
+  {{- include "lockstep.metadata" (dict "root" $) | indent 2 }}
 spec:
   podSelector: {matchLabels: { {{ $labels }} }}
   ingress:
@@ -57,6 +63,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ $shard }}
+  {{- include "lockstep.metadata" (dict "root" $) | indent 2 }}
 spec:
   maxUnavailable: 1
   selector: {matchLabels: { {{ $labels }} }}
@@ -65,6 +72,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $shard }}
+  {{- include "lockstep.metadata" (dict "root" $) | indent 2 }}
 spec:
   serviceName: {{ $shard }}
   replicas: {{ or $.Values.stopped $.Values.restore.enabled | ternary 0 $.Values.nodes }}
@@ -73,8 +81,8 @@ spec:
   selector: {matchLabels: { {{ $labels }} }}
   template:
     metadata:
-      labels: { {{ $labels }}, lockstep-client: "true" } # a shard's relay is a client of the other shards
-      annotations: {checksum/settings: {{ sha256sum $settings | quote }}}
+      {{- $podLabels := print $labels `, lockstep-client: "true"` }}{{/* a shard's relay is a client of the other shards */}}
+      {{- include "lockstep.podMetadata" (dict "root" $ "labels" $podLabels "annotations" (dict "checksum/settings" (sha256sum $settings))) | indent 6 }}
     spec:
       {{- include "lockstep.pod" $ | nindent 6 }}
       terminationGracePeriodSeconds: {{ $.Values.gracePeriodSeconds }}
@@ -91,8 +99,11 @@ spec:
         whenUnsatisfiable: {{ eq $zoneSpread "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
         labelSelector: {matchLabels: { {{ $labels }} }}
       {{- end }}
+      {{- with include "lockstep.extraInit" (list $ false) }}
+      initContainers: {{- indent 6 . }}
+      {{- end }}
       containers:
-      - args: [serve, --config, /etc/lockstep/lockstep.toml, --keep-quorum]
+      - args: [serve, --config, /etc/lockstep/lockstep.toml, --keep-quorum{{ if eq $logFormat "json" }}, --output, json{{ end }}]
         {{- include "lockstep.container" $ | nindent 8 }}
         resources: {{ toJson $.Values.resources }}
         env:
@@ -100,6 +111,7 @@ spec:
         - {name: LOCKSTEP_LISTEN_CLIENT, value: "0.0.0.0:7401"}
         - {name: LOCKSTEP_LISTEN_PEER, value: "0.0.0.0:7501"}
         - {name: LOCKSTEP_LISTEN_MONITOR, value: "0.0.0.0:7601"}
+        {{- include "lockstep.extra" $.Values.extraEnv | indent 8 }}
         ports: [{name: client, containerPort: 7401}, {name: peer, containerPort: 7501}, {name: monitor, containerPort: 7601}]
         lifecycle: {preStop: {exec: {command: [sleep, "3"]}}} # until the Service has forgotten the pod
         startupProbe: {httpGet: {path: /livez, port: monitor}, periodSeconds: 2, failureThreshold: 300} # a long log takes time
@@ -114,6 +126,8 @@ spec:
         {{- if $hasRelay }}
         - {name: relay, mountPath: /etc/lockstep-relay, readOnly: true}
         {{- end }}
+        {{- include "lockstep.extra" $.Values.extraVolumeMounts | indent 8 }}
+      {{- include "lockstep.extra" $.Values.extraContainers | indent 6 }}
       volumes:
       - {name: config, configMap: {name: {{ $shard }}}}
       {{- if $hasRelay }}
@@ -135,7 +149,10 @@ spec:
             csi.cert-manager.io/duration: 168h
             csi.cert-manager.io/fs-group: "10001"
       {{- end }}
+      {{- include "lockstep.extra" $.Values.extraVolumes | indent 6 }}
   volumeClaimTemplates:
-  - metadata: {name: data}
+  - metadata:
+      name: data
+      {{- include "lockstep.metadata" (dict "root" $ "values" $.Values.storage "immutable" true) | indent 6 }}
     spec: {{ include "lockstep.claim" $.Values.storage }}
 {{- end }}

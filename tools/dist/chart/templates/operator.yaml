@@ -5,6 +5,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ $name }}-ops
+  {{- include "lockstep.metadata" (dict "root" $) | indent 2 }}
 spec:
   selector: {matchLabels: { {{ include "lockstep.labels" (list . "ops") }} }}
   template:
@@ -22,9 +23,8 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-{{ $action }}-{{ $.Release.Revision }}
-  {{- if eq $action "remove" }}
-  annotations: {helm.sh/hook: pre-upgrade, helm.sh/hook-delete-policy: hook-succeeded}
-  {{- end }}
+  {{- $hook := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-delete-policy" "hook-succeeded" }}
+  {{- include "lockstep.metadata" (dict "root" $ "annotations" (eq $action "remove" | ternary $hook dict)) | indent 2 }}
 spec:
   activeDeadlineSeconds: {{ eq $action "remove" | ternary 300 86400 }}
   template:
