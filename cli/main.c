@@ -34,13 +34,13 @@ const struct command *const cli_commands[] = {CLI_COMMANDS(COMMAND) NULL};
 #undef COMMAND
 static_assert(sizeof cli_commands / sizeof cli_commands[0] <= CLI_COMMANDS_MAX, "all names fit into a list");
 
-/* Report an unknown command with a suggestion. A group name alone, such as "member", prints that group's help. */
+/* Report an unknown command with a suggestion. A noun alone, such as "member", lists its commands. */
 static int no_such_command(const struct cli *cli, char **argv, int argc)
 {
     char given[128];
     bool asks_help = argc > 1 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0);
-    if (asks_help && cli_help_group(cli, argv[0])) return EXIT_OK;
-    if (argc == 1 && cli_help_group(cli, argv[0])) return EXIT_USAGE;
+    if (asks_help && cli_help_noun(cli, argv[0])) return EXIT_OK;
+    if (argc == 1 && cli_help_noun(cli, argv[0])) return EXIT_USAGE;
 
     for (int i = 0; cli_commands[i] != NULL; i++) {
         if (help_name_after(cli_commands[i], (const char *const *)argv, 1) == NULL) continue;

@@ -478,6 +478,7 @@ static int propose_run(struct cli *cli)
 
 const struct command command_propose = {
     .name = "propose",
+    .group = HELP_GROUP_COMMON,
     .words = "COMMAND...",
     .text = "submit a command to the state machine, exactly once",
     .details = "Appends a command to the replicated log, waits until it is applied, and prints the reply. If the "

@@ -160,6 +160,7 @@ static int query_run(struct cli *cli)
 
 const struct command command_query = {
     .name = "query",
+    .group = HELP_GROUP_COMMON,
     .words = "QUERY...",
     .text = "run a read-only query against the state machine",
     .details = "Sends a query and prints the reply. By default the read is linearizable: it reflects every command "

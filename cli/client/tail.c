@@ -201,6 +201,7 @@ static int tail_run(struct cli *cli)
 
 const struct command command_tail = {
     .name = "tail",
+    .group = HELP_GROUP_DATA,
     .text = "print the commands as they are committed",
     .details = "Prints each committed command exactly once, in log order, even across a restart of the node. Use "
                "--to to select the node.\n"

@@ -275,6 +275,7 @@ static int watching_run(struct cli *cli)
 
 const struct command command_watch = {
     .name = "watch",
+    .group = HELP_GROUP_DATA,
     .words = "[PREFIX]",
     .text = "stream events, or wait for an entity to reach a phase",
     .details = "Prints the state machine's events with names that start with PREFIX, in order and exactly once. "

@@ -114,6 +114,7 @@ static const struct cli_flag init_flags[] = {
 
 const struct command command_cluster_init = {
     .name = "cluster init",
+    .group = HELP_GROUP_SETUP,
     .text = "bootstrap a new, empty cluster",
     .details = "Start every node in the configuration file, then run this command once against any of them. On a "
                "node's host, the node's own user needs no certificate.\n"

@@ -722,6 +722,7 @@ static const struct cli_flag upgrade_flags[] = {
 
 const struct command command_machine_upgrade = {
     .name = "machine upgrade",
+    .group = HELP_GROUP_UPGRADE,
     .words = "[FILE.so|SHA256]",
     .text = "switch all replicas to another state machine version",
     .details = "Upgrades the state machine while the cluster runs. First, every reachable member loads the current "
@@ -756,6 +757,7 @@ const struct command command_machine_upgrade = {
 
 const struct command command_machine_store = {
     .name = "machine store",
+    .group = HELP_GROUP_UPGRADE,
     .words = "FILE.so",
     .text = "upload a state machine plugin to one node",
     .details = "Stores a plugin on the node in --to without activating it. Clusters without TLS do not send plugins "
@@ -772,6 +774,7 @@ const struct command command_machine_store = {
 
 const struct command command_machine_versions = {
     .name = "machine versions",
+    .group = HELP_GROUP_UPGRADE,
     .text = "list the active, configured and stored plugin versions",
     .details = "Each version is identified by the SHA-256 of its plugin file. The replicated log determines which "
                "version is active, so restarting a node with another plugin has no effect until you run 'lockstep "
@@ -783,6 +786,7 @@ const struct command command_machine_versions = {
 
 const struct command command_machine_skip = {
     .name = "machine skip",
+    .group = HELP_GROUP_TROUBLESHOOT,
     .words = "[POSITION]",
     .text = "skip a command that halts the state machine, or list skips",
     .details = "If a command crashes or hangs the state machine, the leader skips it automatically, provided that "
@@ -802,6 +806,7 @@ const struct command command_machine_skip = {
 
 const struct command command_cluster_finalize_upgrade = {
     .name = "cluster finalize-upgrade",
+    .group = HELP_GROUP_UPGRADE,
     .text = "enable the newest formats once all members are upgraded",
     .details = "Raises the cluster's format level, as the last step of a rolling upgrade of lockstep. Until then "
                "the cluster keeps its old formats, so you can downgrade to the previous release. Afterwards, you "

@@ -83,6 +83,7 @@ static int machine_calls_run(struct cli *cli)
 
 const struct command command_machine_calls = {
     .name = "machine calls",
+    .group = HELP_GROUP_TROUBLESHOOT,
     .text = "show calls by method, the latest faults, and slow calls",
     .details = "Shows what one node's state machine has run since the node started. Every node runs all commands and "
                "timers, but only its own queries; select a node with --to.\n"

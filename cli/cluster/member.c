@@ -308,6 +308,7 @@ static const struct cli_flag move_flags[] = {
 
 const struct command command_member_add = {
     .name = "member add",
+    .group = HELP_GROUP_MEMBERS,
     .words = "NAME",
     .text = "add a node as a learner; promote it once it has caught up",
     .details = "First start the new node with an empty data directory and a configuration file that contains its "
@@ -323,6 +324,7 @@ const struct command command_member_add = {
 
 const struct command command_member_promote = {
     .name = "member promote",
+    .group = HELP_GROUP_MEMBERS,
     .words = "NAME",
     .text = "promote a learner to a voter once it has caught up",
     .details = "Gives a vote to a member that you added with --learner.\n"
@@ -332,6 +334,7 @@ const struct command command_member_promote = {
 
 const struct command command_member_remove = {
     .name = "member remove",
+    .group = HELP_GROUP_MEMBERS,
     .words = "NAME",
     .text = "remove a member; its process then exits",
     .details = "NAME is a member name, or an id from 'lockstep member list'. You cannot reuse the member's data "
@@ -345,6 +348,7 @@ const struct command command_member_remove = {
 
 const struct command command_member_replace = {
     .name = "member replace",
+    .group = HELP_GROUP_MEMBERS,
     .words = "OLD [NEW]",
     .text = "replace a member whose host or data was lost",
     .details = "First start the new node with an empty data directory. If you omit NEW, the new node takes over the "
@@ -359,6 +363,7 @@ const struct command command_member_replace = {
 
 const struct command command_member_move = {
     .name = "member move",
+    .group = HELP_GROUP_MEMBERS,
     .words = "NAME",
     .text = "update a member's addresses",
     .details = "Stop the member, update the addresses in its configuration file, move its data directory, and start "
@@ -373,6 +378,7 @@ const struct command command_member_move = {
 
 const struct command command_member_set_priority = {
     .name = "member set-priority",
+    .group = HELP_GROUP_MEMBERS,
     .words = "NAME PRIORITY",
     .text = "prefer a member as leader",
     .details = "PRIORITY ranges from 0, the default, to 255. The leader transfers leadership to a voter with a "

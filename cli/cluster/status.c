@@ -485,6 +485,7 @@ static int status_run(struct cli *cli)
 
 const struct command command_status = {
     .name = "status",
+    .group = HELP_GROUP_COMMON,
     .text = "show the cluster's health, fault tolerance and problems",
     .details = "Contacts one node, which reports on all members. Its figures for other members can be up to one "
                "second old. The leader is marked with *. To learn more about a problem, run 'lockstep explain "
@@ -534,6 +535,7 @@ static int member_list_run(struct cli *cli)
 
 const struct command command_member_list = {
     .name = "member list",
+    .group = HELP_GROUP_MEMBERS,
     .text = "list the members with their ids, addresses and roles",
     .details = "Shows the membership as the contacted node knows it. This works even if the cluster has no leader.\n",
     .talks = true,

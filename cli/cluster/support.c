@@ -215,6 +215,7 @@ static const struct cli_flag flags[] = {
 
 const struct command command_support_bundle = {
     .name = "support bundle",
+    .group = HELP_GROUP_TROUBLESHOOT,
     .text = "collect diagnostics from all nodes into one file",
     .details = "Writes a tar archive of text files with each member's status, metrics, last 2,000 log lines, "
                "settings, versions, kernel and mounts. The command requires the \"operate\" permission, and works "

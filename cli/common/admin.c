@@ -166,6 +166,7 @@ static int transfer_run(struct cli *cli)
 
 const struct command command_leader_transfer = {
     .name = "leader transfer",
+    .group = HELP_GROUP_MEMBERS,
     .words = "[NAME]",
     .text = "transfer leadership to another member",
     .details = "Hands leadership to the voter NAME, for example before maintenance on the leader's host, and waits "
@@ -206,6 +207,7 @@ static const struct cli_flag rewind_flags[] = {
 
 const struct command command_time_rewind = {
     .name = "time rewind",
+    .group = HELP_GROUP_TROUBLESHOOT,
     .text = "reset log time after a majority of clocks ran ahead",
     .details = "Moves log time, the clock that the state machine sees, back to the majority's clocks. Use this "
                "command when 'lockstep status' reports log_time_ahead and you have corrected the hosts' clocks.\n"

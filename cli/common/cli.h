@@ -56,8 +56,26 @@ struct cli {
     int override_count;
 };
 
+/* The tasks by which help groups the commands, in the order of help. The titles are in cli/help/help.c. */
+enum help_group {
+    HELP_GROUP_COMMON = 1, /* 0 would be a command that names no group */
+    HELP_GROUP_DEVELOP,
+    HELP_GROUP_DATA,
+    HELP_GROUP_SETUP,
+    HELP_GROUP_UPGRADE,
+    HELP_GROUP_MEMBERS,
+    HELP_GROUP_BACKUP,
+    HELP_GROUP_TROUBLESHOOT,
+    HELP_GROUP_OTHER,
+    HELP_GROUP_ENTITIES,
+    HELP_GROUP_SQL,
+    HELP_GROUP_ETCD,
+    HELP_GROUP_END,
+};
+
 struct command {
     const char *name;             /* one or two words */
+    enum help_group group;        /* required */
     const char *words;            /* the arguments, as help shows them: "OLD [NEW]", "COMMAND..."; NULL = takes none */
     int words_max;                /* 0 = as `words` says */
     const char *text;             /* one line for help, at most 60 characters */
@@ -81,7 +99,7 @@ struct command {
  * extension. That macro selects one of two help texts, so that help offers only what this binary has. */
 #define CLI_COMMANDS(X)                                                                                                \
     X(command_local)                                                                                                   \
-    X(command_bench)                                                                                                   \
+    X(command_explain)                                                                                                 \
     X(command_status)                                                                                                  \
     X(command_propose)                                                                                                 \
     X(command_query)                                                                                                   \
@@ -116,6 +134,8 @@ struct command {
     X(command_member_replace)                                                                                          \
     X(command_member_move)                                                                                             \
     X(command_member_set_priority)                                                                                     \
+    X(command_serve)                                                                                                   \
+    X(command_config_check)                                                                                            \
     X(command_cluster_init)                                                                                            \
     X(command_cluster_finalize_upgrade)                                                                                \
     X(command_cert_ca)                                                                                                 \
@@ -123,8 +143,6 @@ struct command {
     X(command_cert_client)                                                                                             \
     X(command_cert_revoke)                                                                                             \
     X(command_cert_show)                                                                                               \
-    X(command_serve)                                                                                                   \
-    X(command_config_check)                                                                                            \
     X(command_support_bundle)                                                                                          \
     X(command_inspect)                                                                                                 \
     X(command_backup_create)                                                                                           \
@@ -132,8 +150,8 @@ struct command {
     X(command_backup_verify)                                                                                           \
     X(command_backup_restore)                                                                                          \
     X(command_recover)                                                                                                 \
+    X(command_bench)                                                                                                   \
     EXTENSION_COMMANDS(X)                                                                                              \
-    X(command_explain)                                                                                                 \
     X(command_help)                                                                                                    \
     X(command_complete)                                                                                                \
     X(command_version)
@@ -185,7 +203,7 @@ int cli_confirm(const struct cli *cli, int flag, const char *cluster);
 /* Print help for a command (NULL: for all commands) to standard output. */
 void cli_help(const struct cli *cli, const struct command *command);
 /* Print a line for each command whose name begins with this word, such as "member". Returns false if there is none. */
-bool cli_help_group(const struct cli *cli, const char *word);
+bool cli_help_noun(const struct cli *cli, const char *word);
 
 /* --- talking to a cluster --- */
 

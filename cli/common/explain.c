@@ -342,6 +342,7 @@ static int explain_run(struct cli *cli)
 
 const struct command command_explain = {
     .name = "explain",
+    .group = HELP_GROUP_TROUBLESHOOT,
     .words = "[CODE]",
     .text = "explain a problem, error or exit code, and how to fix it",
     .details = "CODE is a cluster problem, a request error, a rejection code or an exit code. Omit CODE to list all "

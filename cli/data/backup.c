@@ -578,6 +578,7 @@ static const struct cli_flag restore_flags[] = {
 
 const struct command command_backup_create = {
     .name = "backup create",
+    .group = HELP_GROUP_BACKUP,
     .words = "[DIR]",
     .text = "write a full backup of the cluster to one file",
     .details = "Backs up a running cluster through any member. The backup includes every command acknowledged "
@@ -601,6 +602,7 @@ const struct command command_backup_create = {
 
 const struct command command_backup_verify = {
     .name = "backup verify",
+    .group = HELP_GROUP_BACKUP,
     .words = "FILE|DIR",
     .text = "check every byte of a backup, and show its contents",
     .details = "Verifies a backup file, a backup directory, or standard input (-). The backup is not modified.\n"
@@ -621,6 +623,7 @@ const struct command command_backup_verify = {
 
 const struct command command_backup_restore = {
     .name = "backup restore",
+    .group = HELP_GROUP_BACKUP,
     .words = "FILE|DIR",
     .text = "create a new one-node cluster from a backup",
     .details = "Creates the first node's data directory from a backup file, a backup directory, or standard input "

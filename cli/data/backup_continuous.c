@@ -600,6 +600,7 @@ static const struct cli_flag follow_flags[] = {
 
 const struct command command_backup_follow = {
     .name = "backup follow",
+    .group = HELP_GROUP_BACKUP,
     .words = "DIR",
     .text = "back up a running cluster continuously to a directory",
     .details = "Copies a member's snapshot to DIR as a base backup, and then streams the log, which enables "

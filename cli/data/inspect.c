@@ -384,6 +384,7 @@ static const struct cli_flag inspect_flags[] = {
 
 const struct command command_inspect = {
     .name = "inspect",
+    .group = HELP_GROUP_TROUBLESHOOT,
     .words = "DIR",
     .text = "show or verify the data directory of a stopped node",
     .details = "Prints the identity, term, log, snapshots, plugin versions and membership stored in DIR. The node "

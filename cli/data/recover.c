@@ -140,6 +140,7 @@ static const struct cli_flag flags[] = {
 
 const struct command command_recover = {
     .name = "recover",
+    .group = HELP_GROUP_BACKUP,
     .text = "force a new one-node cluster after permanent quorum loss",
     .details = "Makes one surviving node the only member of the cluster. This is a last resort: acknowledged "
                "commands that did not reach this node are lost. Stop all remaining nodes first, and use 'lockstep "

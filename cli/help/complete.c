@@ -204,6 +204,7 @@ static int complete_run(struct cli *cli)
 
 const struct command command_complete = {
     .name = "complete",
+    .group = HELP_GROUP_OTHER,
     .words = "-- [WORD...]",
     .text = "print Tab completions for bash, zsh and fish",
     .details = "Prints the commands, flags, member names or problem codes that start with the last word. Member "

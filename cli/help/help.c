@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/assert.h"
 #include "base/formats.h"
 #include "base/text.h"
 #include "cli/common/cli.h"
@@ -67,6 +68,39 @@ const char *help_nearest_command(const char *given)
     return text_nearest(given, names, count, true);
 }
 
+const char *help_group_title(enum help_group group)
+{
+    static const char *const titles[] = {
+        [HELP_GROUP_COMMON] = "Common commands",
+        [HELP_GROUP_DEVELOP] = "Write and test a state machine",
+        [HELP_GROUP_DATA] = "Work with data, events and jobs",
+        [HELP_GROUP_SETUP] = "Set up a production cluster",
+        [HELP_GROUP_UPGRADE] = "Deploy a new version",
+        [HELP_GROUP_MEMBERS] = "Manage the members",
+        [HELP_GROUP_BACKUP] = "Back up and recover",
+        [HELP_GROUP_TROUBLESHOOT] = "Troubleshoot and measure",
+        [HELP_GROUP_OTHER] = "Other commands",
+        [HELP_GROUP_ENTITIES] = "Extension: entities and shards",
+        [HELP_GROUP_SQL] = "Extension: SQL",
+        [HELP_GROUP_ETCD] = "Extension: etcd API",
+    };
+    static_assert(sizeof titles / sizeof titles[0] == HELP_GROUP_END, "each group has a title");
+    return titles[group];
+}
+
+const struct command *const *help_commands_by_group(void)
+{
+    static const struct command *sorted[CLI_COMMANDS_MAX];
+    size_t count = 0;
+
+    for (enum help_group group = HELP_GROUP_COMMON; group < HELP_GROUP_END; group++)
+        for (int i = 0; cli_commands[i] != NULL; i++)
+            if (cli_commands[i]->group == group) sorted[count++] = cli_commands[i];
+
+    lk_assert(cli_commands[count] == NULL); /* every command names a group */
+    return sorted;
+}
+
 const struct cli_flag *help_flags(const struct command *command)
 {
     static char timeout[128];
@@ -114,7 +148,7 @@ static void print_flags(const struct cli_flag *flags)
 static void command_json(const struct command *command)
 {
     Output__Help *output = OUTPUT(Help, .name = command->name, .words = command->words, .text = command->text,
-                                  .details = command->details);
+                                  .details = command->details, .group = help_group_title(command->group));
     for (const struct cli_flag *flag = help_flags(command); flag->name != NULL; flag++)
         OUTPUT_ADD(output, flags, OUTPUT(Flag, .name = flag->name, .value = flag->value, .text = flag->text));
     output_print(output);
@@ -133,7 +167,16 @@ static void help_all(void)
     printf("lockstep keeps a deterministic state machine running, in step, on 3 or 5 nodes.\n"
            "\n"
            "usage: lockstep COMMAND [FLAGS] [ARGUMENTS]\n");
-    for (int i = 0; cli_commands[i] != NULL; i++) print_command(cli_commands[i]);
+
+    /* A title is printed with its first command, so a build without an extension shows no empty group. */
+    enum help_group group = HELP_GROUP_END;
+    for (const struct command *const *at = help_commands_by_group(); *at != NULL; at++) {
+        if ((*at)->is_helper) continue;
+        if ((*at)->group != group) printf("\n%s\n", help_group_title((*at)->group));
+        group = (*at)->group;
+        print_command(*at);
+    }
+
     printf("\n"
            "To try a cluster on this host: lockstep local\n"
            "Every command takes -o json. Run 'lockstep help COMMAND' for details.\n"
@@ -145,8 +188,8 @@ static void help_all(void)
 void cli_help(const struct cli *cli, const struct command *command)
 {
     if (cli->json) {
-        for (int i = 0; cli_commands[i] != NULL; i++)
-            if (command == NULL || command == cli_commands[i]) command_json(cli_commands[i]);
+        for (const struct command *const *at = help_commands_by_group(); *at != NULL; at++)
+            if (command == NULL || command == *at) command_json(*at);
         return;
     }
 
@@ -168,7 +211,7 @@ void cli_help(const struct cli *cli, const struct command *command)
     prose_print(command->details);
 }
 
-bool cli_help_group(const struct cli *cli, const char *word)
+bool cli_help_noun(const struct cli *cli, const char *word)
 {
     size_t bytes = strlen(word);
     int count = 0;
@@ -207,7 +250,7 @@ static int help_manual(const struct cli *cli)
     return EXIT_OK;
 }
 
-/* Print the help for a topic, a group of commands or one command. An unknown name gets a suggestion. */
+/* Print the help for a topic, the commands of a noun, or one command. An unknown name gets a suggestion. */
 static int help_run(struct cli *cli)
 {
     if (cli->values[HELP_MAN] != NULL) return help_manual(cli);
@@ -227,7 +270,7 @@ static int help_run(struct cli *cli)
         return EXIT_OK;
     }
 
-    if (cli->word_count == 1 && cli_help_group(cli, cli->words[0])) return EXIT_OK;
+    if (cli->word_count == 1 && cli_help_noun(cli, cli->words[0])) return EXIT_OK;
     char name[128];
     snprintf(name, sizeof name, "%.60s%s%.60s", cli->words[0], cli->word_count > 1 ? " " : "",
              cli->word_count > 1 ? cli->words[1] : "");
@@ -255,6 +298,7 @@ static int version_run(struct cli *cli)
 
 const struct command command_help = {
     .name = "help",
+    .group = HELP_GROUP_OTHER,
     .words = "[COMMAND|kv|settings]",
     .words_max = 2,
     .text = "list all commands, or explain one",
@@ -267,4 +311,8 @@ const struct command command_help = {
     .run = help_run,
 };
 const struct command command_version = {
-    .name = "version", .text = "print the version and the commit", .run = version_run};
+    .name = "version",
+    .group = HELP_GROUP_OTHER,
+    .text = "print the version and the commit",
+    .run = version_run,
+};

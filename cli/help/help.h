@@ -12,6 +12,10 @@ const struct command *help_find_command(const char *const *words, int count, int
 /* The name of the command that is most similar, or NULL. */
 const char *help_nearest_command(const char *given);
 
+/* All commands, sorted by their groups, and ended by NULL. */
+const struct command *const *help_commands_by_group(void);
+const char *help_group_title(enum help_group group);
+
 /* All flags of a command: its own, then the common flags. The list is valid until the next call. */
 const struct cli_flag *help_flags(const struct command *command);
 

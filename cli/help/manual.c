@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* manual.c - `lockstep help --man`: the manual pages, made from the tables of commands, problems and settings. The
  * pages have no date, so that every build gives the same bytes. */
+#include <ctype.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -95,6 +96,26 @@ static void manual_command(const struct command *command)
     roff_paragraphs(command->details);
 }
 
+/* Each group of commands is a section. */
+static void manual_commands(void)
+{
+    enum help_group group = HELP_GROUP_END;
+
+    for (const struct command *const *at = help_commands_by_group(); *at != NULL; at++) {
+        if ((*at)->is_helper) continue;
+
+        if ((*at)->group != group) {
+            char title[80];
+            snprintf(title, sizeof title, "%s", help_group_title((*at)->group));
+            for (char *letter = title; *letter != 0; letter++) *letter = (char)toupper(*letter);
+            roff_section(title, NULL);
+        }
+
+        group = (*at)->group;
+        manual_command(*at);
+    }
+}
+
 static void manual_explanations(enum explanation_kind kind)
 {
     struct explanation e;
@@ -122,9 +143,7 @@ void manual_print_program(void)
                             "The commands that talk to a cluster take all of these:");
     manual_flags(help_flags(&(struct command){.talks = true}));
 
-    roff_section("COMMANDS", NULL);
-    for (int i = 0; cli_commands[i] != NULL; i++)
-        if (!cli_commands[i]->is_helper) manual_command(cli_commands[i]);
+    manual_commands();
     roff_section("THE MACHINE KV", help_kv);
 
     roff_section("EXIT STATUS", NULL);

@@ -202,6 +202,7 @@ static const struct cli_flag build_flags[] = {
 
 const struct command command_machine_build = {
     .name = "machine build",
+    .group = HELP_GROUP_DEVELOP,
     .words = "SOURCE...",
     .words_max = SOURCES_MAX,
     /* clang-format off */

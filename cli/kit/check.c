@@ -108,6 +108,7 @@ static const struct cli_flag check_flags[] = {
 
 const struct command command_machine_check = {
     .name = "machine check",
+    .group = HELP_GROUP_DEVELOP,
     .words = "FILE.so",
     .text = "check a plugin for nondeterministic library calls",
     .details =

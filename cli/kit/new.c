@@ -377,9 +377,10 @@ static const struct cli_flag starter_flags[] = {
 
 const struct command command_machine_new = {
     .name = "machine new",
+    .group = HELP_GROUP_DEVELOP,
     .words = "NAME",
-    .text = WITH_TYPESCRIPT("create a state machine in C, C++ or TypeScript from a template",
-                            "create a state machine in C or C++ from a template"),
+    .text = WITH_TYPESCRIPT("create a C, C++ or TypeScript state machine from a template",
+                            "create a C or C++ state machine from a template"),
     .details = "By default, NAME.c is a managed state machine: you write apply(), and lockstep stores the data.\n"
                "NAME.txt is its test script. Every template runs as it is, and no file is overwritten.\n"
                "You can combine --plain, --service and --cpp freely" CPP_COMBINATIONS ".\n",

@@ -381,6 +381,7 @@ static int prompt_run(struct cli *cli)
 
 const struct command command_machine_run = {
     .name = "machine run",
+    .group = HELP_GROUP_DEVELOP,
     .words = "FILE.so [LINES]",
     .text = "run a state machine at a prompt, without a cluster",
     .details = "Reads the file LINES, or standard input. A line is one of these:\n" LINES_HELP

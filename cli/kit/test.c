@@ -522,6 +522,7 @@ static const struct cli_flag test_flags[] = {
 
 const struct command command_machine_test = {
     .name = "machine test",
+    .group = HELP_GROUP_DEVELOP,
     .words = "FILE.so [LINES]",
     .text = "test a state machine for crashes and nondeterminism",
     .details = "Gives the same commands to processes with other memory, batches, queries and snapshots, and compares\n"

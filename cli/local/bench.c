@@ -527,6 +527,7 @@ static int bench_run(struct cli *cli)
 
 const struct command command_bench = {
     .name = "bench",
+    .group = HELP_GROUP_TROUBLESHOOT,
     .text = "measure throughput, latency and CPU time",
     .details = "Starts a temporary cluster on this host and sends it write commands. To measure an existing "
                "cluster, use --to. With kv, each connection repeatedly overwrites 10,000 keys, so memory usage is "

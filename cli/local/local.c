@@ -545,6 +545,7 @@ static int local_run(struct cli *cli)
 
 const struct command command_local = {
     .name = "local",
+    .group = HELP_GROUP_COMMON,
     .words = "[SOURCE...]",
     .words_max = RELOAD_SOURCES_MAX - 1,
     .text = "start a cluster on this host, for development and tests",

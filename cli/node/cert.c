@@ -250,6 +250,7 @@ static int cert_show_run(struct cli *cli)
 
 const struct command command_cert_ca = {
     .name = "cert ca",
+    .group = HELP_GROUP_SETUP,
     .text = "create the certificate authority (CA) of a cluster",
     .details = "Writes ca.pem and ca.key. To set up mutual TLS, run these commands in the directory that contains "
                "lockstep.toml:\n"
@@ -270,6 +271,7 @@ const struct command command_cert_ca = {
 
 const struct command command_cert_node = {
     .name = "cert node",
+    .group = HELP_GROUP_SETUP,
     .words = "NAME",
     .text = "issue or renew the certificate of a node",
     .details = "Writes NAME.pem and NAME.key. A running node reloads these files automatically.\n"
@@ -284,6 +286,7 @@ const struct command command_cert_node = {
 
 const struct command command_cert_client = {
     .name = "cert client",
+    .group = HELP_GROUP_SETUP,
     .words = "NAME",
     .text = "issue or renew the certificate of a client",
     .details = "Writes NAME.pem and NAME.key. The client has the permissions that [access] lists for NAME.\n"
@@ -295,6 +298,7 @@ const struct command command_cert_client = {
 
 const struct command command_cert_revoke = {
     .name = "cert revoke",
+    .group = HELP_GROUP_SETUP,
     .words = "NAME|FILE",
     .text = "revoke the certificates of a name, or of one key",
     .details = "Adds certificates to the revocation list, ca.crl, which you then copy to all nodes. NAME revokes "
@@ -311,6 +315,7 @@ const struct command command_cert_revoke = {
 
 const struct command command_cert_show = {
     .name = "cert show",
+    .group = HELP_GROUP_SETUP,
     .words = "FILE",
     .text = "show the names and dates of the certificates in a file",
     .details = "Signatures are not checked.\n\n  lockstep cert show tls/n1.pem\n",

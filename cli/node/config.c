@@ -427,6 +427,7 @@ static int config_check_run(struct cli *cli)
 
 const struct command command_config_check = {
     .name = "config check",
+    .group = HELP_GROUP_SETUP,
     .text = "check that a node could start, without changing anything",
     .details = "Validates the configuration file, plugin, addresses, memory limit, certificates, and the data "
                "directory with its format level. It also measures the latency of 100 flushes on the journal's disk.\n"

@@ -309,6 +309,7 @@ static const struct cli_flag replay_flags[] = {
 
 const struct command command_machine_replay = {
     .name = "machine replay",
+    .group = HELP_GROUP_DEVELOP,
     .words = "[SOURCE]",
     .text = "debug a state machine by replaying a cluster's log",
     .details =

@@ -258,6 +258,7 @@ static int dead_letters_run(struct cli *cli)
 
 const struct command command_dead_letters = {
     .name = "dead-letters",
+    .group = HELP_GROUP_DATA,
     .text = "list, resend or drop failed messages, timers and job results",
     .details = "Prints each dead letter with the reason for its failure, oldest first. Identical dead letters are "
                "listed once, with a count.\n"

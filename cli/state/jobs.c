@@ -322,6 +322,7 @@ static int jobs_command_run(struct cli *cli)
 
 const struct command command_jobs = {
     .name = "jobs",
+    .group = HELP_GROUP_DATA,
     .words = "[QUEUE]",
     .text = "list queues and their jobs; retry or drop failed jobs",
     .details = "Lists all queues, or the open jobs in QUEUE, oldest first.\n"

@@ -62,6 +62,7 @@ static int show_run(struct cli *cli)
 
 const struct command command_show = {
     .name = "show",
+    .group = HELP_GROUP_DATA,
     .words = "ADDRESS [QUERY...]",
     .text = "show a table's row, or an entity's phase, record and timer",
     .details = "Prints the row TABLE/ID, or the entity TYPE/KEY. The read is linearizable: it reflects every command "
@@ -221,6 +222,7 @@ static int list_command_run(struct cli *cli)
 
 const struct command command_list = {
     .name = "list",
+    .group = HELP_GROUP_DATA,
     .words = "[TABLE|TYPE[/PREFIX]]",
     .text = "list a table's rows, or entities by type, phase or field",
     .details = "For a managed state machine, prints its tables, or the rows of TABLE in id order. This needs the "

@@ -250,6 +250,7 @@ static int state_list_run(struct cli *cli)
 
 const struct command command_state_list = {
     .name = "state list",
+    .group = HELP_GROUP_DATA,
     .words = "[PREFIX]",
     .text = "list the keys and values of a managed state machine",
     .details = "Prints each key that starts with PREFIX, in key order, with the first 256 bytes of its value.\n"
@@ -267,6 +268,7 @@ const struct command command_state_list = {
 
 const struct command command_state_quota = {
     .name = "state quota",
+    .group = HELP_GROUP_DATA,
     .words = "[SIZE]",
     .text = "show the size of the state, or set its quota",
     .details = "Shows the current usage, or sets the quota to SIZE. With shards, SIZE applies to each shard, and "
@@ -289,6 +291,7 @@ const struct command command_state_quota = {
 
 const struct command command_state_limits = {
     .name = "state limits",
+    .group = HELP_GROUP_ENTITIES,
     .text = "set how much work a command may cause among entities",
     .details = "Limits the messages that entities send each other as a result of one command. Messages beyond "
                "--turns are stored and handled by later ticks. Messages beyond --messages become dead letters, "

@@ -649,6 +649,7 @@ static int work_run(struct cli *cli)
 
 const struct command command_work = {
     .name = "work",
+    .group = HELP_GROUP_DATA,
     .words = "QUEUE",
     .text = "run a worker that passes each job to your program",
     .details = "Takes jobs from QUEUE and runs your program once per job, renewing the job's lease while the "

@@ -54,8 +54,13 @@ def table(headings, rows):
 
 
 def commands(binary):
+    group = None
     for command in records(binary, "help"):
-        yield f"## `{command['name']}`"
+        if command["group"] != group:
+            group = command["group"]
+            yield f"## {group}"
+
+        yield f"### `{command['name']}`"
         yield sentence(command["text"])
         yield fenced(f"lockstep {command['name']} [FLAGS] {command['words'] or ''}")
 

@@ -51,6 +51,7 @@ static int schema_run(struct cli *cli)
 
 const struct command command_machine_schema = {
     .name = "machine schema",
+    .group = HELP_GROUP_ENTITIES,
     .words = "FILE.so",
     .text = "print the HTTP API of entities as an OpenAPI document",
     .details = "Describes the entities in FILE.so, so that you can generate a typed client with an OpenAPI tool. "

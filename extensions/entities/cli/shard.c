@@ -49,6 +49,7 @@ static int shard_add(struct group_client *client)
 
 const struct command command_shard_add = {
     .name = "shard add",
+    .group = HELP_GROUP_ENTITIES,
     .words = "HOST:PORT",
     .text = "add an empty cluster as a new shard",
     .details =
@@ -94,6 +95,7 @@ static int shard_rebalance(struct group_client *client)
 
 const struct command command_shard_rebalance = {
     .name = "shard rebalance",
+    .group = HELP_GROUP_ENTITIES,
     .text = "distribute the buckets evenly across the shards",
     .details =
         "Checks that all shards run the same plugin, agree on the time and have enough quota, and prints the plan. "
@@ -129,6 +131,7 @@ static int shard_move(struct group_client *client)
 
 const struct command command_shard_move = {
     .name = "shard move",
+    .group = HELP_GROUP_ENTITIES,
     .words = "BUCKET SHARD",
     .text = "move one bucket to a shard and pin it there",
     .details =
@@ -170,6 +173,7 @@ static int shard_remove(struct group_client *client)
 
 const struct command command_shard_remove = {
     .name = "shard remove",
+    .group = HELP_GROUP_ENTITIES,
     .words = "NUMBER",
     .text = "move all buckets off a shard, and remove the shard",
     .details = "The buckets are distributed across the other shards. If this command is interrupted, the shard is "
@@ -230,6 +234,7 @@ static int shard_rejoin(struct group_client *client)
 
 const struct command command_shard_rejoin = {
     .name = "shard rejoin",
+    .group = HELP_GROUP_ENTITIES,
     .words = "[ENDPOINTS...]",
     .words_max = SHARDS_MAX,
     .text = "let restored or recovered shards serve again",

@@ -229,6 +229,7 @@ static int shard_list_run(struct cli *cli)
 
 const struct command command_shard_list = {
     .name = "shard list",
+    .group = HELP_GROUP_ENTITIES,
     .text = "list the shards with their buckets, load and health",
     .details = "OUTBOX counts the messages that other shards have not confirmed yet, and VERSION is the start of the "
                "SHA-256 of the "

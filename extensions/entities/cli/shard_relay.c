@@ -258,6 +258,7 @@ static int shard_relay_run(struct cli *cli)
 
 const struct command command_shard_relay = {
     .name = "shard relay",
+    .group = HELP_GROUP_ENTITIES,
     .text = "carry a shard's messages and buckets to other shards",
     .details = "The leader of each shard runs this command automatically. A relay has no state, and any "
                "number of relays may run. With TLS it needs the permissions read, write and shard at all shards.\n",

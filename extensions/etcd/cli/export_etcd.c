@@ -206,6 +206,7 @@ static const struct cli_flag export_flags[] = {
 
 const struct command command_export_etcd = {
     .name = "export etcd",
+    .group = HELP_GROUP_ETCD,
     .text = "export an etcd-api cluster as an etcd snapshot",
     .details = "Writes a snapshot that you can load into a new etcd cluster with 'etcdutl snapshot restore'. Stop "
                "the cluster's clients first. You need the \"read\" permission, and the cluster is not modified.\n"

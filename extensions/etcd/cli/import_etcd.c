@@ -305,6 +305,7 @@ static const struct cli_flag import_flags[] = {
 
 const struct command command_import_etcd = {
     .name = "import etcd",
+    .group = HELP_GROUP_ETCD,
     .text = "copy a running etcd into an empty etcd-api cluster",
     .details = "Migrates data from etcd, without modifying etcd. Stop etcd's clients first. The target cluster must "
                "run the etcd-api state machine and must never have been written to. You need the \"write\" and "

@@ -106,6 +106,7 @@ static const struct cli_flag export_sql_flags[] = {
 
 const struct command command_export_sql = {
     .name = "export sql",
+    .group = HELP_GROUP_SQL,
     .words = "[SOURCE]",
     .text = "export the SQL database of a backup or a cluster for sqlite3",
     .details =

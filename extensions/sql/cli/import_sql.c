@@ -241,6 +241,7 @@ static int import_sql_run(struct cli *cli)
 
 const struct command command_import_sql = {
     .name = "import sql",
+    .group = HELP_GROUP_SQL,
     .words = "[FILE]",
     .text = "load an SQLite file into a state machine with SQL",
     .details =

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tests the program without a cluster: help, version, and starts that fail."""
 
+import itertools
 import json
 import os
 import pathlib
@@ -101,6 +102,25 @@ class Program(unittest.TestCase):
                 [json.loads(c)["name"] for c in run("help", noun, "-o", "json")[1].splitlines()],
                 [f"{noun} {v}" for v in verbs],
             )
+
+    def test_help_and_the_manual_group_the_commands_with_the_common_ones_first_and_the_extensions_last(self):
+        groups = dict(re.findall(r"(?m)^(\S.*)\n((?:  .*\n)+)", run("help")[1]))
+        titles = list(groups)
+        self.assertEqual(titles[0], "Common commands")
+        self.assertEqual(re.findall(r"(?m)^  (\w+)", groups[titles[0]]), ["local", "status", "propose", "query"])
+        self.assertEqual(titles, sorted(titles, key=lambda title: title.startswith("Extension: ")))
+
+        commands = [json.loads(line) for line in run("help", "-o", "json")[1].splitlines()]
+        self.assertEqual([title for title, _ in itertools.groupby(command["group"] for command in commands)], titles)
+        for command in commands:
+            if command["name"] not in ("shard relay", "complete"):  # only other programs run them
+                self.assertRegex(groups[command["group"]], rf"(?m)^  {command['name']}\s+\w")
+
+        sections = re.findall(r"(?m)^\.SH (.*)\n\.SS ", run("help", "--man")[1])
+        self.assertEqual(sections, [title.upper() for title in titles])
+
+    def test_the_last_output_flag_counts(self):
+        self.assertEqual(run("version", "-o", "json", "-o", "table"), run("version"))
 
     def test_every_help_text_fits_into_80_columns(self):
         names = [json.loads(command)["name"].split() for command in run("help", "-o", "json")[1].splitlines()]
