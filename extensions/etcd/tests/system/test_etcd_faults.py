@@ -219,13 +219,13 @@ class Faults(Case):
         # Progress responses come at random places, and would decide which check meets a planted fault first.
         whole = [(revision, events) for revision, events in watch.responses if events]
         for rule, more_calls, responses in [
-            ("V7: two writes", [dataclasses.replace(put)], whole),
-            ("V7: after revision", [dataclasses.replace(read, request={"key": b"z"})], whole),
-            ("V8", [dataclasses.replace(read, began=time.monotonic(), ended=time.monotonic())], whole),
-            ("V9: .* instead of", [], whole[1:]),
-            ("V9: .* instead of", [], whole[:1] + whole),
-            ("V9: .* is said to be", [], [(last_revision, [])] + whole),
-            ("V9: .*} lacks", [], []),
+            ("EV1: two writes", [dataclasses.replace(put)], whole),
+            ("EV1: after revision", [dataclasses.replace(read, request={"key": b"z"})], whole),
+            ("EV2", [dataclasses.replace(read, began=time.monotonic(), ended=time.monotonic())], whole),
+            ("EV3: .* instead of", [], whole[1:]),
+            ("EV3: .* instead of", [], whole[:1] + whole),
+            ("EV3: .* is said to be", [], [(last_revision, [])] + whole),
+            ("EV3: .*} lacks", [], []),
         ]:
             with self.assertRaisesRegex(Violation, "^" + rule):
                 judge(calls + more_calls, [watch, Watch(ALL, responses)], last_revision)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks what concurrent clients of the etcd API saw (V7 to V9).
+"""Checks what concurrent clients of the etcd API saw (EV1 to EV3).
 
 Every response has a revision, so the order of the calls is known, and the checker needs no search: it runs the calls
 through a model in that order.
@@ -128,10 +128,10 @@ def replay(calls, last_revision, whole):
                 unknown[effect(call)].append(call)
         elif has_written(call):
             other = writes.setdefault(call.response.header.revision, call)
-            require(other is call, lambda: f"V7: two writes have one revision:\n{other}\n{call}")
+            require(other is call, lambda: f"EV1: two writes have one revision:\n{other}\n{call}")
         else:
             reads[call.response.header.revision].append(call)
-    require(max([*writes, *reads]) <= last_revision, lambda: f"V7: the revisions after {last_revision} are lost")
+    require(max([*writes, *reads]) <= last_revision, lambda: f"EV1: the revisions after {last_revision} are lost")
     first_kvs = {event.kv.mod_revision: event.kv for _, events in whole.responses for event in reversed(events)}
 
     model, order, all_events = Model(), [], []
@@ -140,7 +140,7 @@ def replay(calls, last_revision, whole):
         response, events = model.run(call)
         require(
             call.response is None or without_headers(call.response) == response,
-            lambda: f"V7: after revision {len(model.states) - 1}, the model answers\n{response}to {call}",
+            lambda: f"EV1: after revision {len(model.states) - 1}, the model answers\n{response}to {call}",
         )
         order.append(call)
         return events
@@ -149,11 +149,11 @@ def replay(calls, last_revision, whole):
         if revision > 1:
             if revision not in writes:
                 kv = first_kvs.get(revision)
-                require(kv and unknown[kv.value or kv.key], lambda: f"V7: no call explains revision {revision}: {kv}")
+                require(kv and unknown[kv.value or kv.key], lambda: f"EV1: no call explains revision {revision}: {kv}")
                 writes[revision] = unknown[kv.value or kv.key].pop(0)  # of equal deletions, the earliest fits best
             events = run(writes[revision])
             require(
-                events, lambda: f"V7: the write of revision {revision} should have changed nothing: {writes[revision]}"
+                events, lambda: f"EV1: the write of revision {revision} should have changed nothing: {writes[revision]}"
             )
             model.commit(events)
             all_events += events
@@ -165,7 +165,7 @@ def replay(calls, last_revision, whole):
 def check_real_time(order):
     latest = order[0]  # of the calls so far, the one that began last
     for call in order:
-        require(call.ended >= latest.began, lambda: f"V8: this call ended:\n{call}\nbefore this one began:\n{latest}")
+        require(call.ended >= latest.began, lambda: f"EV2: this call ended:\n{call}\nbefore this one began:\n{latest}")
         latest = max(latest, call, key=lambda c: c.began)
 
 
@@ -174,13 +174,13 @@ def check_watch(watch, all_events):
     for revision, events in watch.responses:
         for event in events:
             expected = due.popleft() if due else None
-            require(event == expected, lambda: f"V9: the watch of {watch.keys} got {event} instead of {expected}")
+            require(event == expected, lambda: f"EV3: the watch of {watch.keys} got {event} instead of {expected}")
         complete = events[-1].kv.mod_revision if events else revision
         require(
             not due or due[0].kv.mod_revision > complete,
-            lambda: f"V9: the watch of {watch.keys} is said to be at revision {complete}, and lacks {due[0]}",
+            lambda: f"EV3: the watch of {watch.keys} is said to be at revision {complete}, and lacks {due[0]}",
         )
-    require(not due, lambda: f"V9: the watch of {watch.keys} lacks {due[0]}")
+    require(not due, lambda: f"EV3: the watch of {watch.keys} lacks {due[0]}")
 
 
 def judge(calls, watches, last_revision):
