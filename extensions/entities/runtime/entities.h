@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entities.h - the runtime of lockstep/entity.h. README.md has its rules, and docs/api.md its methods. */
+/* entities.h - the runtime of lockstep/entity.h. README.md has its rules, and ../docs/api.md its methods. */
 #ifndef LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_ENTITIES_H
 #define LOCKSTEP_EXTENSIONS_ENTITIES_RUNTIME_ENTITIES_H
 
