@@ -12,7 +12,7 @@ import grpc
 from harness import process, settings
 from harness.api import CALL_SECONDS, Client, again
 from harness.case import main
-from test_guide import GuideCase, steps
+from harness.guides import GuideCase, steps
 
 # The kit checks the invariant after every order, which would be too slow for a full book.
 FULL_BOOK = """

@@ -6,129 +6,11 @@ import os
 import pathlib
 import re
 import signal
-import sys
 
-from harness import conda, node, ports, process, python_client, settings
-from harness.case import Case, main, say
+from harness import conda, process, settings
+from harness.case import main
+from harness.guides import VARYING, VARYING_WITH_UPGRADES, GuideCase, blurred, code_blocks, steps
 from harness.waiting import until
-
-STEP = re.compile(r"^\$ (?:build/)?(.*?)(?: +# .*)?\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
-ID = re.compile(r"\d+-\d{13}-\d+")  # of a job
-# Ids, hashes, payments and times differ from run to run.
-VARYING = re.compile(ID.pattern + r"|\([0-9a-f]{12}\)|(payment|closed_ns)=[1-9]\d*|timer in \w+|failed \w+ ago")
-# So do the kit's seeds, and what an upgrade tells of nodes, their resources and the log.
-# On a slow host, a client sends its crashing command again, and that copy is skipped, too.
-VARYING_WITH_UPGRADES = re.compile(
-    VARYING.pattern + r"|position \d+, and the same bytes up to position \d+| +\d+\.0(?=  )"
-    r"|(seed|position|command|--from|--cluster-id) \w*\d\w*|n[123]\b|[\d,.]+ (m?s|[KM]iB)\b"
-)
-PROGRESS = re.compile(  # of a command that takes over a second
-    r"^(([\d.]+ m?s|lockstep: [\w ]+: still trying): .*|lockstep: \w+ etcd: [\d,]+ of [\d,]+ keys)\n"
-    r"|pauses commands for about [\d.]+ s; ",
-    re.MULTILINE,
-)
-REFUSAL = re.compile(r"code \d+[):]|the dry run failed|was skipped:")
-
-
-def steps(document, heading=None):
-    """Return (command, output) for each command of the document, or of one section."""
-    text = (settings.SOURCE / document).read_text().replace("\\\n", "")  # joins continued lines
-    found = STEP.findall(text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0] if heading else text)
-    assert found, f"{document} shows no commands under {heading}"
-    return found
-
-
-def blurred(text):
-    """Leave out what differs from run to run: numbers with their units, the node that leads, and the widths of
-    columns."""
-    varying = r"[0-9a-f]{16}|\([0-9a-f]{12}\)|[\d.]+-dev|[\d.]*\d+( ([KMGT]iB|[um]?s|min)\b)?|leader|follower"
-    words = " ".join(re.sub(varying, "#", text.replace("\n* ", "\n")).split())
-    return re.sub(
-        r" The state machine can read the node's files, because Landlock [^.]*\.", "", words
-    )  # depends on the host's kernel
-
-
-def code_blocks(document, language):
-    return re.findall(rf"```{language}\n(.*?)```", (settings.SOURCE / document).read_text(), re.DOTALL)
-
-
-class GuideCase(Case):
-    varying = VARYING
-
-    def setUp(self):
-        super().setUp()
-        self.environment = {
-            "TREE": str(settings.SOURCE),
-            "BUILD": str(settings.BUILD),
-            "PATH": f"{settings.BUILD}:{os.environ['PATH']}",
-            "LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{settings.timeout(5)}s",
-        }  # the leader outlasts a stall of the host
-        self.environment.update(
-            ETCDCTL_DIAL_TIMEOUT=f"{settings.timeout(30)}s", ETCDCTL_COMMAND_TIMEOUT=f"{settings.timeout(30)}s"
-        )
-        self.local, self.port = None, ports.free_base()  # of the next cluster
-
-    def with_own_ports(self, shown_steps):
-        """Replace the default client ports by those of the next cluster."""
-        return [
-            [re.sub(r"(?<=[: ])740([1-5])\b", lambda port: str(self.port + int(port[1]) - 1), text) for text in step]
-            for step in shown_steps
-        ]
-
-    def stop_local(self):
-        if self.local is not None:
-            self.local.terminate()
-            self.assertEqual(self.local.wait(settings.timeout(20)), 0)
-
-    def start_local(self, command):
-        self.stop_local()
-        port, self.port = self.port, ports.free_base()
-        output = pathlib.Path(self.directory, f"local-{port}.out")
-        self.environment["LOCKSTEP_ENDPOINTS"] = f"127.0.0.1:{port}"
-        self.local = process.start([*command.split(), "--port", port], output, self.environment, self.directory)
-        self.addCleanup(process.end, self.local)
-        until(lambda: "Ctrl-C" in output.read_text(), settings.timeout(30), output.read_text)
-        return output.read_text()
-
-    def edit(self, file):
-        """Make the changes that the guide shows as a diff."""
-        source = file.read_text()
-        for change in code_blocks(self.document, "diff")[0].split("\n\n"):
-            old, new = ("\n".join(line[1:] for line in change.splitlines() if line[0] == sign) for sign in "-+")
-            self.assertIn(old, source)
-            source = source.replace(old, new)
-        file.write_text(source)
-
-    def exit_code(self, shown, out):
-        if "\nFAILED  " in shown or " answered differently" in shown:
-            return 1
-        return 5 if REFUSAL.search(out) and not re.search(r"(?m)^> ", shown) else 0
-
-    def follow(self, shown_steps):
-        """Run each command in a shell.
-
-        In the text, `...` stands for any output, and `> ` begins a line of input. Returns the last output.
-        """
-        ids, out = {}, ""  # the real id for each id of the text
-        for command, shown in shown_steps:
-            command = ID.sub(lambda match: ids.get(match[0], match[0]), command)
-            if command.startswith("lockstep local"):
-                code, out = 0, self.start_local(command)
-            else:
-                typed = "".join(re.findall(r"^> (.*\n)", shown, re.MULTILINE)).encode()
-                code, out, _ = process.run(
-                    ["bash", "-c", f"{command} 2>&1"],
-                    settings.timeout(60),
-                    self.environment,
-                    self.directory,
-                    stdin=typed,
-                )
-            say(f"$ {command}\n{out.rstrip()}")
-            pattern = ".*".join(map(re.escape, self.varying.sub("#", shown.rstrip()).split("...")))
-            self.assertRegex(self.varying.sub("#", PROGRESS.sub("", out).rstrip()), rf"(?s)\A{pattern}\Z")
-            self.assertEqual(code, self.exit_code(shown, out), out)
-            ids.update(zip(ID.findall(shown), ID.findall(out)))
-        return out
 
 
 class GettingStarted(GuideCase):
@@ -209,7 +91,7 @@ class GettingStarted(GuideCase):
         self.stop_local()
 
 
-class Guide(GuideCase):
+class Local(GuideCase):
     def wait_for_output(self, command, shown):
         """For an output that needs time to become true, such as the status of all members."""
 
@@ -231,36 +113,6 @@ class Guide(GuideCase):
         os.kill(pid, signal.SIGSTOP)
         self.wait_for_output(*steps("docs/operate.md", "Checking cluster status")[0])
         os.kill(pid, signal.SIGCONT)
-        self.stop_local()
-
-    def test_the_guides_show_what_entities_do(self):
-        guide = steps("extensions/entities/docs/entities.md")
-        self.follow(guide + steps("docs/builtin-commands.md", "Entities"))
-        self.stop_local()
-        sources = "".join(source.read_text() for source in pathlib.Path(self.directory).glob("*.c"))
-        for quoted in code_blocks("extensions/entities/docs/entities.md", "c"):
-            self.assertIn(quoted, sources)
-
-    def test_the_guide_shows_what_curl_gets_from_entities(self):
-        self.environment["no_proxy"] = "*"
-        self.varying = re.compile(VARYING.pattern + r"|\d{4}-[\d-]+T[\d:.]+Z|id: \S+")
-        build, local, *requests = self.with_own_ports(steps("docs/http.md", "Entities"))
-        readyz = ["curl", "-fs", "--fail-early", f"127.0.0.1:[{self.port}-{self.port + 2}]/readyz"]
-        self.follow([build, local])
-        until(
-            lambda: process.run(readyz)[0] == 0, settings.timeout(30), "all nodes are ready"
-        )  # curl does not repeat a request
-        self.follow(requests)
-        self.stop_local()
-
-    def test_the_guide_shows_how_a_later_turn_replies(self):
-        self.follow(steps("extensions/entities/docs/replies.md"))
-        self.stop_local()
-        for quoted in code_blocks("extensions/entities/docs/replies.md", "c"):
-            self.assertIn(quoted, (settings.SOURCE / "extensions/entities/examples/tickets/tickets.c").read_text())
-
-    def test_the_guide_shows_what_happens_at_a_limit(self):
-        self.follow(steps("docs/limits.md"))
         self.stop_local()
 
 
@@ -308,18 +160,6 @@ class Managed(GuideCase):
 class Data(GuideCase):
     document = "docs/data.md"
 
-    def exit_code(self, shown, out):
-        return 5 if "rejected by the state machine" in shown else 0
-
-    def test_the_guide_lists_exports_and_loads_a_table(self):
-        self.follow([("lockstep machine new shop --typescript", "...")])
-        node.npm_install(self.directory)
-        pathlib.Path(self.directory, "shop.ts").write_text(code_blocks(self.document, "ts")[0])
-
-        # The subshell keeps standard error out of the file.
-        self.follow((f"( {command} )" if ">" in command else command, shown) for command, shown in steps(self.document))
-        self.stop_local()
-
     def test_the_table_in_c_extends_the_template(self):
         self.follow([("lockstep machine new seats", "...")])
         file = pathlib.Path(self.directory, "seats.c")
@@ -329,46 +169,6 @@ class Data(GuideCase):
 
         conversation = '> hold 7 for "ada\n...\n> ? .rows seats\n7  {"id":"7","buyer":"\\"ada"}\n'
         self.follow([("lockstep machine build seats.c", "..."), ("lockstep machine run seats.so", conversation)])
-
-
-class TypeScript(GuideCase):
-    document, varying = "extensions/typescript/docs/typescript.md", VARYING_WITH_UPGRADES
-
-    def run_code(self, folder):
-        """Each block of TypeScript is the application, is a quotation from the template, or can be compiled after the
-        machine."""
-        blocks, machine = code_blocks(self.document, "ts"), (folder / "seats.ts").read_text()
-        (app,) = (block for block in blocks if "new Client" in block)
-        (folder / "app.ts").write_text(app)
-        (folder / "more.ts").write_text(
-            machine
-            + "".join(block for block in blocks if block not in app + machine + (folder / "seats.test.ts").read_text())
-        )
-        code, out, errors = process.run(
-            ["node", "--import", "tsx", "app.ts"], settings.timeout(60), self.environment, folder
-        )
-        self.assertEqual((code, out.splitlines()), (0, re.findall(r"console\.log.*; // (.*)", app)), errors)
-        (call,) = re.findall(r"In\s+Python,\s+that\s+is\s+`(.*?)`", (settings.SOURCE / self.document).read_text())
-        code, out, errors = process.run(
-            [sys.executable, "-c", f"import json, lockstep\nwith lockstep.Client() as client: print({call}['id'])"],
-            settings.timeout(60),
-            {**self.environment, "PYTHONPATH": str(python_client.path())},
-        )
-        self.assertEqual((code, out), (0, "9\n"), errors)
-
-    def test_the_guide_shows_what_a_machine_in_typescript_does(self):
-        (new, _, *guide), folder = self.with_own_ports(steps(self.document)), pathlib.Path(self.directory)
-        tested, edited = (
-            next(i for i, (command, _) in enumerate(guide) if word in command) for word in ("npm test", "seats-2.so")
-        )
-        self.follow([new])
-        node.npm_install(folder)
-        self.follow(guide[:tested])
-        self.run_code(folder)
-        self.follow(guide[tested:edited])
-        self.edit(folder / "seats.ts")
-        self.follow(guide[edited:])
-        self.stop_local()
 
 
 class FindingABug(GuideCase):
@@ -537,13 +337,6 @@ class ServiceWithGrpcurl(Service):
     def setUp(self):
         super().setUp()
         self.environment["PATH"] += f":{conda.program('grpcurl').parent}"
-
-
-class Etcd(GuideCase):
-    def test_the_guide_shows_what_etcdctl_and_curl_get(self):
-        local, (export, _), *others = self.with_own_ports(steps("extensions/etcd/docs/etcd.md", "etcdctl and curl"))
-        self.follow([local, *((f"{export}; {command}", shown) for command, shown in others)])
-        self.stop_local()
 
 
 if __name__ == "__main__":

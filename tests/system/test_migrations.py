@@ -9,7 +9,7 @@ import test_languages
 from harness import process, settings
 from harness.case import full_length_only, main
 from harness.cluster import until
-from test_guide import code_blocks
+from harness.guides import code_blocks
 from test_machine import MachineCase, build
 from test_typescript import Project
 

@@ -8,8 +8,8 @@ import pathlib
 
 from harness import process, settings
 from harness.case import Case, main
+from harness.guides import code_blocks
 from harness.waiting import until
-from test_guide import code_blocks
 
 GUIDE = "docs/toolchain.md"
 LINK_BY_HAND = f"-shared -fPIC -I{settings.SOURCE}/sdk/include -L{settings.BUILD}/sdk -llockstep-machine"

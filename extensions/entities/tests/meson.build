@@ -21,6 +21,7 @@ extension_tests += {
   'system': {
     'entities_commands': ['entities', 'Commands'],
     'entities_faults': ['entities', 'Faults'],
+    'entities_guide': ['entity_guide'],
     'entities_http': ['http_entities', 'Paths'],
     'entities_limits': ['entity_limits'],
     'entities_migrations': ['entity_migrations'],
@@ -37,8 +38,8 @@ extension_tests += {
     'tickets': ['tickets'],
   },
   'smoke': ['entities_commands'],
-  'extended': ['entities_openapi', 'records', 'shards_tickets', 'tickets', 'entities_http'],
-  'longest': ['shard_clients', 'shards', 'shards_tickets'],
+  'extended': ['entities_guide', 'entities_openapi', 'records', 'shards_tickets', 'tickets', 'entities_http'],
+  'longest': ['entities_guide', 'shard_clients', 'shards', 'shards_tickets'],
   'asan': ['entities_commands', 'entities_http'],
   'asan_extended': ['entities_replies', 'entities_status', 'shards'],
   'benchmarks': meters,

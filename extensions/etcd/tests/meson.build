@@ -30,6 +30,7 @@ extension_tests += {
     'etcd_export': ['etcd_export', 'Export'],
     'etcd_export_disturbed': ['etcd_export', 'Disturbed'],
     'etcd_faults': ['etcd_faults', 'Faults'],
+    'etcd_guide': ['etcd_guide'],
     'etcd_import': ['etcd_import', 'Import', 'Guide'],
     'etcd_libraries': ['etcd_clients', 'Libraries'],
   },

@@ -5,9 +5,10 @@ extension_tests += {
     'rooms': ['rooms'],
     'typescript_cluster': ['typescript', 'InACluster'],
     'typescript_engine': ['typescript', 'Engine'],
+    'typescript_guide': ['typescript_guide'],
     'typescript_library': ['typescript', 'Library', 'Builds'],
     'typescript_steps': ['typescript_steps'],
   },
-  'extended': ['rooms'],
+  'extended': ['rooms', 'typescript_guide'],
   'asan': ['typescript_engine'],
 }

@@ -13,9 +13,9 @@ import grpc
 from harness import etcd, process, settings
 from harness.case import Case, main
 from harness.cluster import STEADY
+from harness.guides import GuideCase, steps
 from harness.ports import free_port
 from harness.waiting import until
-from test_guide import GuideCase, steps
 
 ALL = {"key": b"\0", "range_end": b"\0"}
 # A single etcd waits for an election timeout at its start, and fails a request that a busy disk delays.

@@ -16,10 +16,10 @@ import urllib.request
 from harness import conda, etcd, process, settings
 from harness.case import Case, main, say
 from harness.cluster import STEADY
+from harness.guides import code_blocks
 from harness.ports import free_port
 from harness.tls import Identity
 from harness.waiting import until
-from test_guide import code_blocks
 
 SECONDS = settings.timeout(450)  # on a busy host, an API server needs minutes to load 1.5 GB
 GUIDE = "extensions/etcd/docs/etcd.md"

@@ -19,9 +19,9 @@ import yaml
 
 from harness import conda, privileges, process, settings
 from harness.case import Case, main, say
+from harness.guides import code_blocks
 from harness.ports import free_port
 from harness.waiting import until
-from test_guide import code_blocks
 
 SECONDS = settings.timeout(90)
 

@@ -11,7 +11,7 @@ import subprocess
 import grpc
 from harness import process, settings
 from harness.case import main
-from test_guide import VARYING_WITH_UPGRADES, GuideCase, code_blocks, steps
+from harness.guides import VARYING_WITH_UPGRADES, GuideCase, code_blocks, steps
 from test_machine import MachineCase, build
 from test_readers import reader_page_faults
 
