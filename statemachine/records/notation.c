@@ -2,7 +2,7 @@
 /* notation.c - translates between the runtimes' protobuf methods and a one-line text form for people.
  *
  * A request begins with an entity's address, as in `order/42 place {"cents":5}`, or with a "verb" from the table
- * below, as in `.show order/42`. The state machine itself never sees this notation. docs/builtin-commands.md
+ * below, as in `.show order/42`. The state machine itself never sees this notation. The guide "Entity API"
  * describes it for users. */
 #include "statemachine/records/notation.h"
 

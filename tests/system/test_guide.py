@@ -115,6 +115,10 @@ class Local(GuideCase):
         os.kill(pid, signal.SIGCONT)
         self.stop_local()
 
+    def test_the_guide_shows_what_happens_at_the_quota(self):
+        self.follow(steps("docs/limits.md"))
+        self.stop_local()
+
 
 class Managed(GuideCase):
     document, varying = "docs/managed-machine.md", VARYING_WITH_UPGRADES

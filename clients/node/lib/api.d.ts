@@ -417,7 +417,7 @@ export class Gap extends LockstepError {
   oldest: bigint;
 }
 
-/** The rejection codes of the entity runtime. docs/builtin-commands.md has their causes. */
+/** The rejection codes of the entity runtime. `lockstep explain CODE` has their causes. */
 export const Code: Readonly<{
   NO_RULE: 1000;
   MALFORMED: 1001;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* schema.c - the method GetSchema: describes the types and their HTTP paths (docs/http.md) as an OpenAPI document.
+/* schema.c - the method GetSchema: describes the types and their HTTP paths (../docs/api.md) as an OpenAPI document.
  *
  * The names of components:   line             a struct in an answer or a record, which has all its fields
  *                            line.input       the same struct in a request

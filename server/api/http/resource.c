@@ -6,7 +6,7 @@
  * /v1/entities/TYPE/KEY/MESSAGE becomes Ask. Segments, query parameters and the body then become fields of that
  * method's request. The second half of the file turns responses into JSON.
  *
- * The event stream has no enum pb_kind of its own, and is represented by KIND_PLAIN. docs/http.md describes the
+ * The event stream has no enum pb_kind of its own, and is represented by KIND_PLAIN. The guide "Entity API" describes the
  * requests. */
 #include "server/api/http/resource.h"
 

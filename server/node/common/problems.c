@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* problems.c - see problems.h. docs/monitoring-reference.md lists the rows, and test_problems.c raises each of them. */
+/* problems.c - see problems.h. `lockstep explain` prints the rows, and test_problems.c raises each of them. */
 #include "server/node/common/problems.h"
 
 #include <string.h>

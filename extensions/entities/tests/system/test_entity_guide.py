@@ -12,8 +12,7 @@ from harness.waiting import until
 
 class Guide(GuideCase):
     def test_the_guides_show_what_entities_do(self):
-        guide = steps("extensions/entities/docs/entities.md")
-        self.follow(guide + steps("docs/builtin-commands.md", "Entities"))
+        self.follow(steps("extensions/entities/docs/entities.md"))
         self.stop_local()
         sources = "".join(source.read_text() for source in pathlib.Path(self.directory).glob("*.c"))
         for quoted in code_blocks("extensions/entities/docs/entities.md", "c"):
@@ -22,7 +21,7 @@ class Guide(GuideCase):
     def test_the_guide_shows_what_curl_gets_from_entities(self):
         self.environment["no_proxy"] = "*"
         self.varying = re.compile(VARYING.pattern + r"|\d{4}-[\d-]+T[\d:.]+Z|id: \S+")
-        build, local, *requests = self.with_own_ports(steps("docs/http.md", "Entities"))
+        build, local, *requests = self.with_own_ports(steps("extensions/entities/docs/api.md", "HTTP"))
         readyz = ["curl", "-fs", "--fail-early", f"127.0.0.1:[{self.port}-{self.port + 2}]/readyz"]
         self.follow([build, local])
         until(
@@ -36,10 +35,6 @@ class Guide(GuideCase):
         self.stop_local()
         for quoted in code_blocks("extensions/entities/docs/replies.md", "c"):
             self.assertIn(quoted, (settings.SOURCE / "extensions/entities/examples/tickets/tickets.c").read_text())
-
-    def test_the_guide_shows_what_happens_at_a_limit(self):
-        self.follow(steps("docs/limits.md"))
-        self.stop_local()
 
 
 if __name__ == "__main__":

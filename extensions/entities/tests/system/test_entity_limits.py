@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an operator does when entities reach a limit, with the commands of docs/limits.md; and the cluster's secret."""
+"""What an operator does when entities reach a limit; and the cluster's secret."""
 
 import base64
 import json

@@ -56,7 +56,7 @@ def see_problems(node, *codes):
 
 
 class SecureShards(Shards):
-    """As docs/security.md says: one CA and one cluster name, and other names for the nodes of each shard."""
+    """As the guide to sharding says: one CA and one cluster name, and other names for the nodes of each shard."""
 
     def start_cluster(self, name):
         cluster = self.case.cluster(directory=pathlib.Path(self.case.directory, name), **self.options)

@@ -51,7 +51,7 @@ class TypeScript(GuideCase):
 
 
 class Data(GuideCase):
-    document = "docs/data.md"
+    document = "extensions/typescript/docs/typescript-data.md"
 
     def exit_code(self, shown, out):
         return 5 if "rejected by the state machine" in shown else 0
