@@ -347,7 +347,7 @@ const struct command command_explain = {
     .text = "explain a problem, error or exit code, and how to fix it",
     .details = "CODE is a cluster problem, a request error, a rejection code or an exit code. Omit CODE to list all "
                "codes. The command works offline.\n"
-               "  lockstep explain disk_full\n"
+               "  lockstep explain disk_space\n"
                "  lockstep explain EFULL\n"
                "  lockstep explain 1007\n"
                "  lockstep explain 3\n",

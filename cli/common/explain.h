@@ -10,7 +10,7 @@ enum explanation_kind { EXPLAIN_PROBLEM, EXPLAIN_ERROR, EXPLAIN_REFUSAL, EXPLAIN
 /* The texts are static and have no line breaks. */
 struct explanation {
     enum explanation_kind kind;
-    const char *code;  /* "disk_full", "EFULL", "1007", "not-ready" */
+    const char *code;  /* "disk_space", "EFULL", "1007", "not-ready" */
     const char *level; /* of a problem */
     int exit_code;     /* of the other kinds */
     const char *summary, *meaning, *to_do;

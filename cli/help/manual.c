@@ -223,7 +223,7 @@ void manual_print_settings(enum manual_format format)
     manual_key(
         &writer, "NAME", "",
         "The permissions of the client whose certificate has this name, as a list such as [\"read\", \"write\"]. "
-        "Choose from monitor, read, write, tail, operate, recover, backup, deploy, read:TYPE, write:TYPE, "
+        "Choose from monitor, read, write, tail, operate, backup, deploy, shard, read:TYPE, write:TYPE, "
         "work:QUEUE, read:/SERVICE/METHOD and write:/SERVICE/METHOD, where METHOD may be *. No permission includes "
         "another, and a client that is not listed has none. Needs [tls]. "
         "There is no flag or variable for this table.",

@@ -278,11 +278,10 @@ const struct command command_state_quota = {
                "waiting messages. Once it is reached, commands that grow the state are rejected. Reads and "
                "deletions always work, and lockstep never evicts data.\n"
                "A managed state machine, such as kv, rejects any command that would exceed the quota. Timers and "
-               "job results can still add data, up to twice the quota. On each member, provision memory for twice "
-               "the size of the state.\n"
+               "job results can still add data, up to twice the quota.\n"
                "Entities reject commands once the state exceeds the quota, but still accept job results. Above "
-               "twice the quota, timers and waiting messages are paused. On each member, provision memory for four "
-               "times the quota.\n"
+               "twice the quota, timers and waiting messages are paused.\n"
+               "A large state moves to disk. On each member, provide disk space for five times the quota.\n"
                "Exit status: 5 if the cluster runs a plain state machine, or you lack the \"operate\" permission.\n",
     .talks = true,
     .takes_shard = true,

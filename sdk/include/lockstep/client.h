@@ -182,7 +182,7 @@ struct lockstep_proposal {
     uint32_t kind;        /* enum lockstep_command_kind; 0 = the state machine's own bytes */
     uint32_t deadline_ms; /* 0 = the client's default */
     /* NULL, or 1 to 128 printable ASCII characters without blanks, in place of a session. Proposals with the same key
-     * are applied once, even if different processes send them (docs/limits.md). The library repeats such a proposal for
+     * are applied once, even if different processes send them. The library repeats such a proposal for
      * at most 30 s after an attempt of unknown fate, because a cluster may forget a key after a minute. Not for
      * streams. */
     const char *idempotency_key;

@@ -65,6 +65,12 @@ class Program(unittest.TestCase):
 
         return local, events
 
+    def test_the_examples_of_explain_work(self):
+        codes = re.findall(r"(?m)^ +lockstep explain (\S+)$", run("help", "explain")[1])
+        self.assertGreater(len(codes), 1)
+        for code in codes:
+            self.assertEqual(run("explain", code)[0], 0, code)
+
     def test_flags_in_the_place_of_a_command_are_help_and_version(self):
         self.assertEqual(run("--version"), run("version"))
         self.assertRegex(run("--version")[1], r"^lockstep \d")
