@@ -1,10 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-# dev.sh - `./dev demo rooms`.
+# dev.sh - `./dev demo rooms`, and the npm packages for the system tests.
 # ./dev reads this file after those of tools/dev.
 # shellcheck shell=bash
 
 extension_help+='
   demo rooms [ARGS]        run a booking service in TypeScript until Ctrl-C; ARGS go to "lockstep local"'
+
+system_test_preparations+=(install_typescript_packages)
+
+install_typescript_packages() { check "npm packages of the tests in TypeScript" system_python -m harness.typescript; }
 
 demo_rooms() {
     ensure build typescript node

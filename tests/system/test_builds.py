@@ -22,7 +22,6 @@ from harness import peer, process, programs, settings
 from harness.api import Client, pb
 from harness.case import Case, main, say
 from harness.cluster import until
-from harness.shards import Shards
 from test_runtimes import with_other_runtime
 
 IN_FLIGHT = 64
@@ -515,162 +514,26 @@ class TooOld(Upgrade):
         self.assertFalse(node.data.exists())
 
 
-# An order's price is its number. Nobody is asked to pay for every fifth order, so a timer cancels it.
-PLACING = "order->cents = place->cents;"
-CHANGES = """
-    if (order->cents == UINT32_MAX) __builtin_trap();
-    if (order->cents % 5 == 0) lockstep_timer_at(turn, turn->time_ns + LOCKSTEP_MILLISECONDS(1500));
-    if (order->cents % 5 == 0) return 0;"""
-SHOP_CLIENT = """
-import lockstep, sys
-client = lockstep.Client(sys.argv[1], timeout=300)
-def refusal(*words):
-    try:
-        client.ask(*words)
-    except lockstep.Refused as refused:
-        return refused.code
-for number, _ in enumerate(sys.stdin, 1):
-    assert refusal(f"order/{number}", "place", {"cents": 0}) == 1
-    for key in (number, number // 2 + 1):
-        assert client.ask(f"order/{key}", "place", {"customer": key % 7, "cents": key},
-                          idempotency_key=f"key-{key}").phase == "placed"
-    refusal(f"order/{number // 2}", "ship")
-    print(number, flush=True)
+# Counts how often each command was applied.
+TALLY = """#include <lockstep/state.h>
+#include <stdlib.h>
+static int apply(struct lockstep_state *state, struct lockstep_bytes command)
+{
+    if (CRASHES && strcmp(lockstep_string(state, command), "crash") == 0) __builtin_trap();
+
+    struct lockstep_bytes count = lockstep_text("0");
+    lockstep_get(state, command, &count);
+    lockstep_put(state, command, lockstep_format(state, "%d", atoi(lockstep_string(state, count)) + 1));
+    return 0;
+}
+static int query(struct lockstep_state *state, struct lockstep_bytes command)
+{
+    struct lockstep_bytes count = lockstep_text("0");
+    lockstep_get(state, command, &count);
+    return lockstep_reply(state, count);
+}
+LOCKSTEP_MANAGED("tally", "1", .apply = apply, .query = query);
 """
-
-
-class ShopCase(Upgrade):
-    def goes_on(self):
-        self.orders.goes_on()
-
-    def while_mixed(self):
-        """A new leader leaves the skip to the operator."""
-        self.poisons += 1
-        words = ("ask", f"order/poison-{self.poisons}", "place", f"cents={2**32 - 1}", *self.reach())
-        poison = process.start([self.old.path, *words], self.folder / "poison.log")
-        self.addCleanup(process.end, poison)
-
-        def is_skipped():
-            for number, cluster in self.shards.clusters.items():
-                problems = {problem.code: problem.text for problem in cluster.leader().overview().problems}
-                halted = re.search(r"at command (\d+)", problems.get("machine_halted", ""))
-                if halted and "skip_in_doubt" in problems:
-                    self.shards.run("machine", "skip", halted[1], "--confirm", cluster.name, shard=number)
-            return poison.poll() is not None
-
-        until(is_skipped, settings.timeout(90), "the command is skipped", pause=0.2)
-        self.assertEqual(poison.returncode, 5, (self.folder / "poison.log").read_text())
-        self.goes_on()
-
-    def entities(self, kind):
-        return [json.loads(line) for line in self.ask("list", kind, "-o", "json").splitlines() if line.startswith("{")]
-
-    def start_workers(self, shop):
-        (shop / "node_modules").mkdir()
-        (shop / "node_modules/lockstep-client").symlink_to(self.old.node_package())
-        for command in (
-            ["node", "worker.js", self.reach()[1]],
-            [self.old.path, "work", "payments", "--exec", "./pay.sh", *self.reach()],
-        ):
-            self.addCleanup(process.end, process.start(command, shop / "workers.log", directory=shop))
-
-    def rebuilt_plugin(self):
-        return self.new.machine(shutil.copy(self.folder / "shop/order.c", self.folder / "shop/rebuilt.c"))
-
-    def move_a_bucket(self):
-        self.shards.move("order/1", 3 - self.shards.owner("order/1")[0])
-        self.goes_on()
-
-    def start_first_shard(self):
-        shop = shutil.copytree(self.old.shop, self.folder / "shop")
-        (shop / "order.c").write_text((shop / "order.c").read_text().replace(PLACING, PLACING + CHANGES))
-        self.shards, self.poisons = Shards(self, machine=self.old.machine(shop / "order.c")), 0
-
-    def start_second_shard_and_load(self):
-        self.shards.add()
-        self.ask("shard", "rebalance")
-        for cluster in self.clusters:
-            cluster.machine_may_fail = True
-        self.start_workers(self.folder / "shop")
-        self.orders = Load(self, [*self.old.python, "-c", SHOP_CLIENT, self.reach()[1]], "", counts_on)
-
-    def check_orders(self):
-        count = self.orders.finish()
-
-        def shipped_cents(orders):
-            return sum(int(order["fields"]["cents"]) for order in orders if order["phase"] == "shipped")
-
-        def has_settled():
-            orders = self.entities("order")
-            bought = sum(int(customer["fields"]["cents"]) for customer in self.entities("customer"))
-            return (
-                all(order["phase"] != "placed" for order in orders) and bought == shipped_cents(orders) > 0 and orders
-            )
-
-        orders = until(has_settled, settings.timeout(120), "all jobs, timers and messages are done", pause=0.5)
-        self.assertEqual(sorted(int(order["fields"]["cents"]) for order in orders), list(range(1, count + 1)))
-        self.assertEqual(
-            {int(order["fields"]["cents"]) for order in orders if order["phase"] == "cancelled"},
-            set(range(5, count + 1, 5)),
-        )
-        self.assertEqual(
-            sorted(int(order["fields"]["payment"]) for order in orders if order["phase"] != "cancelled"),
-            sorted(int(link.readlink().name) for link in (self.folder / "shop/ledger").iterdir()),
-        )
-        self.assertEqual(
-            sum(cluster.leader().metric("commands_skipped_total") for cluster in self.clusters), self.poisons
-        )
-        for cluster in self.clusters:
-            cluster.wait_hashes()
-            for node in cluster.nodes:
-                self.assertEqual(node.metric("state_diverged_total"), 0)
-        say(f"{count} orders, {self.poisons} skipped commands")
-
-
-class Shop(ShopCase):
-    """This is in the extended suite `upgrade`."""
-
-    def test_every_order_is_paid_once_or_cancelled_by_its_timer(self):
-        self.start_first_shard()
-        self.start_second_shard_and_load()
-        self.forward_back_forward_and_finalize()
-
-        # The new runtime takes over timers, jobs and messages under load, one shard after the other.
-        plugin = self.rebuilt_plugin()
-        for number, cluster in self.shards.clusters.items():
-            cluster.ready()
-            self.ask("machine", "upgrade", plugin, "--shard", number, "--confirm", cluster.name, program=self.new)
-            self.goes_on()
-
-        self.move_a_bucket()
-        self.check_orders()
-
-
-class TwoShards(Upgrade):
-    def test_no_shard_is_finalized_while_one_runs_the_old_release(self):
-        source = shutil.copy(self.old.shop / "order.c", self.folder / "order.c")
-        shards = Shards(self, nodes=1, machine=self.old.machine(source))
-        shards.add()
-        nodes = [cluster.nodes[0] for cluster in self.clusters]
-
-        def restart_with_new_binary(node):
-            self.assertEqual(node.terminate(), 0, node.tail())
-            node.program = self.new.path
-            node.start()
-            node.cluster.ready()
-
-        def have_level(program):
-            return all(node.metric("format_level") == program.facts["format_level"] for node in nodes)
-
-        restart_with_new_binary(nodes[0])
-        self.check_not_finalized()
-        self.assertTrue(have_level(self.old))
-        shards.move("order/1", 2)
-
-        restart_with_new_binary(nodes[1])
-        self.ask("cluster", "finalize-upgrade")
-        until(lambda: have_level(self.new), settings.timeout(30), "both shards have the new level")
-        shards.move("order/1", 1)
 
 
 class Halted(Upgrade):
@@ -702,29 +565,23 @@ class Halted(Upgrade):
             until(lambda: self.node.metric("commands_appended_total") > appended, settings.timeout(60), self.node.tail)
             call.cancel()
 
-    def start_old_shop(self):
-        """The old plugin crashes on the largest price. Returns a fixed one with the new runtime."""
-        source = (self.old.shop / "order.c").read_text()
-        old_plugin = self.build(self.old, "old.c", source.replace(PLACING, PLACING + CHANGES))
-        self.start(old_plugin, **SNAPSHOTS)
-        return self.build(self.new, "new.c", source)
-
     def restart_with_new_binary(self, *flags):
         self.node.kill()
         self.node.program = self.new.path
         self.node.start(list(flags))
 
-    def test_rebuilt_entities_take_over_at_a_command_from_before_finalizing(self):
-        new_plugin = self.start_old_shop()
-        self.ask("ask", "customer/1", "bought", "cents=7")
+    def test_a_rebuilt_plugin_takes_over_at_a_command_from_before_finalizing(self):
+        new_plugin = self.build(self.new, "new.c", "#define CRASHES 0\n" + TALLY)
+        self.start(self.build(self.old, "old.c", "#define CRASHES 1\n" + TALLY), **SNAPSHOTS)
+        self.ask("propose", "early")
         index = self.node.status_now().last_index
 
         def has_snapshot():
-            self.ask("ask", "customer/2", "bought")
+            self.ask("propose", "filler")
             return self.node.metric("snapshot_index") > index
 
         until(has_snapshot, settings.timeout(60), self.node.tail, pause=0.2)
-        self.halt("ask", "order/1", "place", f"cents={2**32 - 1}")
+        self.halt("propose", "crash")
 
         self.restart_with_new_binary()
         self.wait_until_halted()
@@ -733,9 +590,7 @@ class Halted(Upgrade):
         self.restart_with_new_binary()
         self.node.cluster.ready()
 
-        for address, cents in (("customer/1", 7), ("order/1", 2**32 - 1)):
-            entity = json.loads(self.ask("show", address, "-o", "json"))
-            self.assertEqual(int(entity["fields"]["cents"]), cents)
+        self.assertEqual([self.node.read(command).reply for command in (b"early", b"crash")], [b"1", b"1"])
 
     def test_a_substitute_with_another_snapshot_format_is_rejected(self):
         old_plugin = self.old.build / "kv.so"

@@ -18,6 +18,8 @@ MANAGED_LINES = LINES + "+ {1..2}s\n"
 
 
 class KitCase(Case):
+    fixtures = settings.SOURCE / "tests/system"  # has mistaken_KIND.c
+
     def machine(self, words, code=0, lines="", mistake=""):
         """Run `lockstep machine WORDS`, and return its output followed by its errors."""
         found, out, err = process.run(
@@ -34,8 +36,7 @@ class KitCase(Case):
         return pathlib.Path(self.directory, name)
 
     def build(self, kind, name=None, flags="-O0"):
-        directory = settings.SOURCE / ("extensions/entities/tests/system" if kind == "entities" else "tests/system")
-        self.file(f"{kind}.c").write_text((directory / f"mistaken_{kind}.c").read_text())
+        self.file(f"{kind}.c").write_text((self.fixtures / f"mistaken_{kind}.c").read_text())
         self.machine(f"build --native {kind}.c --out {name or kind}.so --flags={shlex.quote(flags)}")
 
     def run_machine_test(self, words, code, mistake="", skip="symbols", seed=None, lines=LINES):
@@ -85,49 +86,6 @@ class Commands(KitCase):
         self.file("windows.txt").write_bytes(lines.encode("utf-16"))
         self.assertIn("the text is in UTF-16", self.machine("test kv windows.txt", 2))
 
-    def test_faults_are_logged_once_in_ten_seconds(self):
-        self.build("entities")
-        faults = 3 * "poll/1 vote weight=2000\n"
-        out = self.machine("run entities.so", 0, f"poll/1 start\n{faults}+ 10s\n{faults}", "fault")
-        self.assertEqual(out.count("log: fault of poll/1 at vote: too heavy"), 2, out)
-
-    def test_run_shows_replies_events_jobs_and_timers(self):
-        self.build("entities")
-        out = self.machine(
-            "run entities.so",
-            lines="# a comment\n? .list\npoll/1 start\n+ 1h\npoll/1 vote weight=4\n"
-            ".work thanks\n.work other\n+ 1h\npoll/1 start\npoll/2 start\n++ 3h\n",
-        )
-        for part in [
-            "> ? .list\nnone\n",
-            "  * a job waits in the queue thanks\n",
-            "open weight=7\n  * poll/1  open  sum=7  timer in 30m",
-            "of voter/1: vote weight=1\nok\n",
-            "no job waits\n> + 1h\ntick at 90m\n  * poll/1  closed  sum=7\n> poll/1 start\nrefused (code 1000)",
-            "tick at 5h\n  * poll/2  closed",
-        ]:
-            self.assertIn(part, out)
-
-    def test_run_delivers_waiting_messages_and_shows_the_work_that_is_left(self):
-        self.build("entities")
-        out = self.machine(
-            "run entities.so",
-            lines="! .limits turns=1\npoll/1 start\n? poll/1\n! .configure thanks attempts=1\n"
-            ".take thanks lease_ms=1\n+ 1s\n? .jobs thanks failed=1\n? .queues\n"
-            "! .limits quota=1\npoll/2 start\n! .limits quota=1000\n? .usage\n",
-        )
-        for part in [
-            "> ? poll/1\npoll/1  open  sum=3",
-            "of voter/1: vote weight=1  failed; the worker did not answer\n",
-            "> ? .queues\nthanks jobs=1 waiting=1 failed=1",
-            "> poll/2 start\nrefused (code 1007)",
-            '"failed_jobs":1',
-        ]:
-            self.assertIn(part, out)
-        self.assertIn("begin the line with !", self.machine("run entities.so", 2, ".limits quota=1\n"))
-        out = self.machine("run entities.so", lines="! .limits turns=1 quota=1\npoll/1 start\n? .waiting\n")
-        self.assertIn("> ? .waiting\nwaiting: start from poll/1 to voter/1\n", out)
-
     def test_run_shows_the_map_and_the_mistakes_of_a_managed_machine(self):
         self.build("managed")
         out = self.machine(
@@ -161,17 +119,21 @@ class Commands(KitCase):
         self.assertIn("mistaken 1, managed machine: ", self.machine("check managed.so", 1))
 
     def test_expectations_match_the_printed_lines_in_their_order(self):
-        self.build("entities")
+        self.machine("new hall")
+        self.machine("build hall.c --flags=-O0")
+
+        held = "ada has seat 7 for ten seconds"
         right = (
-            "poll/1 start\n= open\n=  * poll/1 open sum=3 ...\npoll/1 start\n# a comment\n= open\n"
-            "+ 2h\n= * poll/1 closed sum=3\npoll/1 start\n= refused (code 1000): ...\n"
+            f"hold 7 for ada\n= {held}\n=  * seat/7 ...\n? list\n# a comment\n= 1 held\n"
+            "+ 2h\n= * seat/7 free\nnonsense\n= refused (code 1): ...\n"
         )
-        self.assertRegex(self.machine("run entities.so", 0, right), "\n5 of 5 expectations held\n$")
-        self.run_machine_test("entities.so - --rounds 2", 0, lines=right)
-        wrong = "+ 1s\n= ...\npoll/1 start\n= ope\n= op*\n= * poll/1 open sum=3 ...\n= open\n? .list\n= poll/1 ...\n"
-        out = self.machine("run entities.so", 1, wrong)
+        self.assertRegex(self.machine("run hall.so", 0, right), "\n5 of 5 expectations held\n$")
+        self.run_machine_test("hall.so - --rounds 2", 0, lines=right)
+
+        wrong = f"+ 1s\n= ...\nhold 7 for ada\n= {held[:-1]}\n= ada*\n= * seat/7 ...\n= {held}\n? .list\n= seat/7 ...\n"
+        out = self.machine("run hall.so", 1, wrong)
         self.assertEqual(re.findall(r"FAILED  line (\d)", out), ["2", "4", "5", "7"])
-        self.assertIn("FAILED  line 4\n    expected  ope\n    found     open\n", out)
+        self.assertIn(f"FAILED  line 4\n    expected  {held[:-1]}\n    found     {held}\n", out)
         self.assertIn("2 of 6 expectations held", out)
         self.assertEqual(
             [
@@ -197,31 +159,11 @@ class Commands(KitCase):
         out = self.machine("run machine.so", lines="@stranger ? mark\n@friend ? mark\n? mark\n")
         self.assertEqual(out.count("refused (code 7)"), 1, out)
         self.assertIn("name of a client", self.machine("run machine.so", 2, "@ ? mark\n"))
-        self.build("entities")
-        job = "1-1735689600000-53"
-        out = self.machine(
-            "run entities.so", lines=f"poll/1 start\n@ann .take thanks\n@bob .done {job}\n@ann .done {job}\n"
-        )
-        self.assertIn(f"> @bob .done {job}\nrefused (code 1004)", out)
-        self.assertIn(f"> @ann .done {job}\nok", out)
-
-    def test_an_outage_ends_no_lease(self):
-        self.build("entities")
-        lines = (
-            "poll/1 start\npoll/1 vote weight=4\n.take thanks\n++ 10m\n+ 29s\n? .jobs thanks\n+ 1s\n? .jobs thanks\n"
-        )
-        self.assertRegex(
-            self.machine("run entities.so", lines=lines), "(?s)  taken\n.*tick at 630s.*the worker did not answer"
-        )
 
     def test_run_keeps_the_state_after_a_crash_or_a_hang(self):
         self.build("machine")
         out = self.machine("run machine.so --call-timeout 4s", 1, "add 1\nmark\nrecall\n", "hang")
         self.assertIn("> recall\n0\nlockstep: line 2: apply() hangs", out)
-        self.build("entities")
-        out = self.machine("run entities.so", 1, "poll/1 start\n+ 2h\n? poll/1\n", "timer")
-        self.assertIn("> ? poll/1\npoll/1  open  sum=3", out)
-        self.assertIn("line 2: in a tick, apply() ended with signal 6 (Aborted)", out)
 
     def test_run_takes_bytes_and_keeps_the_machines_output_out_of_json(self):
         self.build("machine")
@@ -265,32 +207,6 @@ class Commands(KitCase):
         self.run_machine_test("machine.so - --rounds 2", 0)
         self.run_machine_test("machine.so - --rounds 1", 0, "index")
         self.run_machine_test("machine.so - --rounds 1 --length 12", 0, "large")
-        self.build("entities")
-        report = self.run_machine_test("entities.so --from entities.so --rounds 1", 0)
-        self.assertIn({"type": "poll", "phase": "lost"}, report["unreached"])
-        self.assertGreater(report["dead_letters"], 0)
-
-    @full_length_only
-    def test_tiny_limits_are_met_and_lose_nothing(self):
-        self.build("entities")
-        counts = self.run_machine_test("entities.so --rounds 4 --length 200", 0, seed=1)["limits"]
-        self.assertNotIn(0, counts.values(), counts)
-        self.assertEqual(
-            counts["caused"], sum(counts[name] for name in ("handled", "jobs", "failed_jobs", "dead_letters"))
-        )
-
-    @full_length_only
-    def test_generated_answers_give_no_warning(self):
-        self.file("order.c").write_text((settings.SOURCE / "extensions/entities/examples/shop/order.c").read_text())
-        self.machine("build order.c")
-        report = self.run_machine_test("order.so --rounds 2 --length 200", 0, skip="faults", seed=1)
-        self.assertGreater(report["limits"]["dead_letters"], 0)
-        self.assertEqual(report["dead_letters"], 0)
-
-    def test_a_command_beyond_its_budget_is_no_mistake(self):
-        self.build("entities")
-        self.file("lines").write_text("poll/1 start\n")
-        self.assertEqual(self.run_machine_test("entities.so lines --rounds 1", 0, "crowd")["ticks"], 1)
 
     def test_the_lines_of_a_failure_can_be_run(self):
         self.build("machine")
@@ -305,10 +221,7 @@ class Commands(KitCase):
         for words, lines, sentence in [
             ("new Big", "", "use 1 to 31"),
             ("new taken", "", "taken.txt: File exists"),
-            ("new both --plain --entities", "", "exclude each other"),
             ("new 2go --service", "", "begin the name with a letter"),
-            ("new both --service --entities", "", "exclude each other"),
-            ("new both --typescript --cpp", "", "--typescript alone"),
             ("run machine.c", "", "machine build"),
             ("check none.so", "", "No such file"),
             ("run machine.so", "% 6\n", "line 1: after %"),
@@ -542,139 +455,22 @@ class Mistakes(KitCase):
             more="#include <stdio.h>",
         )
 
+    def test_a_seed_repeats_its_test(self):
+        self.build("machine")
+        lines = "add {1..999}\nmark\n"
+        first, again, other = (
+            self.run_machine_test("machine.so -", 1, "high mark", seed=seed, lines=lines) for seed in (1, 1, 2)
+        )
+        self.assertEqual(first, again)
+        self.assertNotEqual(first["failure"], other["failure"])
+
     def test_symbols_fail_a_test_that_found_nothing_else(self):
         self.build("machine")
         self.assertIn("FAILED  symbols", self.machine("test machine.so - --rounds 1", 1, LINES))
 
 
-class EntityMistakes(KitCase):
-    def test_each_mistake_of_entities_is_found_without_a_file(self):
-        self.build("entities")
-        for row in [
-            ("timer", "crashes", "apply() ended with signal 6", 8),
-            ("fault", "faults", "poll has a fault: too heavy", 2),
-            ("static", "snapshots", "static variable", 4),
-            ("address", "addresses", "there is no type pol;", 1),
-            ("cycle", "cycles", "voter/3", 1),
-            ("hasty", "limits", "signal 6", 8),
-        ]:
-            self.finds("entities.so", *row)
-        self.finds("entities.so", "order", "order", "an entity differs", 20)  # the order also depends on the position
-
-    def test_a_fault_in_the_first_tick_after_an_outage_is_found(self):
-        self.build("entities")
-        self.finds("entities.so -", "timer fault", "faults", "too late", 2, rounds=1, lines="poll/1 start\n++ 2h\n")
-
-    def test_only_delays_show_that_a_timer_relies_on_a_message_to_another_partition_key(self):
-        self.build("entities")
-        self.finds("entities.so", "prompt", "delays", "is still delayed, a handler of poll has a fault: no votes", 3)
-        self.finds(
-            "entities.so", "hasty", "delays", "is still delayed, apply() ended with signal 6", 3, skip="symbols,limits"
-        )
-        words, far, near = "entities.so - --rounds 8", "poll/7 start\n+ 2h\n", "poll/1 start\n+ 2h\n"
-        first, again = (self.run_machine_test(words, 1, "prompt", seed=1, lines=far) for _ in range(2))
-        self.assertEqual(first, again)
-        self.assertRegex(
-            first["failure"]["text"],
-            "^while `(start` from poll/7 to voter/[12]|vote` from voter/[12] to poll/7) is still",
-        )
-        self.run_machine_test(words, 0, "prompt", lines=near)  # voter/1 answers at once
-        for probe in "delays", "faults":
-            self.run_machine_test(words, 0, "prompt", skip=f"symbols,{probe}", lines=far)
-        self.assertRegex(
-            self.machine(f"test {words} --length 10 --skip symbols --seed 1", 0, far),
-            "warning: only with delayed messages: dead letter .* vote",
-        )
-
-    def test_versions_are_compared(self):
-        self.build("entities")
-        for name, flags in [("narrow", "-DSUM_TYPE=uint32_t"), ("renamed", "-DSUM=total"), ("changed", "-DBONUS=1")]:
-            self.build("entities", name, flags)
-        others = "symbols,processes,snapshots,order"
-        self.file("lines").write_text("poll/1 start\n" + 9 * "poll/1 vote weight=1\n")
-        for name, sentence in [
-            ("narrow", "cannot continue"),
-            ("renamed", "cannot continue"),
-            ("changed", "behave differently"),
-        ]:
-            failure = self.run_machine_test(f"{name}.so lines --from entities.so --rounds 8", 1, skip=others)["failure"]
-            self.assertIn(sentence, failure["advice"], failure)
-        self.run_machine_test("changed.so --from entities.so --rounds 1", 0, skip=others + ",answers")
-        self.run_machine_test("entities.so --from narrow.so --rounds 1", 0, skip=others)
-        self.file("lines").write_text("poll/10000 start\npoll/1 start\n+ 2h\n.work results\n")  # BG1: equal times
-        self.run_machine_test("entities.so lines --from narrow.so --rounds 2", 0, "timed job", skip=others)
-
-    def test_a_seed_repeats_its_test(self):
-        self.build("entities")
-        first, again, other = (self.run_machine_test("entities.so", 1, "fault", seed=seed) for seed in (1, 1, 2))
-        self.assertEqual(first, again)
-        self.assertNotEqual(first["failure"], other["failure"])
-
-
-class Invariants(KitCase):
-    LINES = "lot/1 offer\nbuyer/2 bid lot=1 cents=5\nbuyer/3 bid lot=1 cents=7\n+ 1h\n"
-
-    def build_auction(self, mistake, source="auction.c", flags="--native"):
-        self.file(source).write_text((settings.SOURCE / "extensions/entities/tests/system/auction.c").read_text())
-        self.machine(f"build {source} {flags} --flags=-DMISTAKE={mistake}")
-
-    def test_a_correct_auction_passes(self):
-        self.build_auction("NONE")
-        self.assertIn("ok  invariant ", self.machine("test auction.so --rounds 2 --length 100 --seed 1"))
-
-    def test_delays_show_that_a_lot_is_sold_while_a_better_bid_is_under_way(self):
-        self.build_auction("RACE", flags="")
-        failure = self.run_machine_test("auction.so - --length 4", 1, seed=1, lines=self.LINES)["failure"]
-        self.assertEqual(
-            (failure["probe"], len(failure["lines"]), failure["lines"][-1]), ("delays", 3, "+ 1h"), failure
-        )
-        self.assertRegex(
-            failure["text"],
-            r"^while `bid` from (buyer/.) to lot/1 is still delayed, "
-            r"the invariant is broken: lot/1 is sold below the bid of \1$",
-        )
-        self.run_machine_test("auction.so - --length 4 --rounds 4", 0, skip="invariant", lines=self.LINES)
-
-    def test_waiting_and_delayed_messages_are_not_quiet_and_their_probes_reach_quiet_moments(self):
-        for mistake, moment in (
-            ("SUM_IS_ALWAYS_CHECKED", "is still delayed"),
-            ("LATE_BID_IS_LOST", "arrives after a delay"),
-        ):
-            self.build_auction(mistake)
-            options = {"rounds": 1, "lines": "buyer/2 bid lot=1 cents=5\n"}
-            self.finds("auction.so -", "", "limits", "the invariant is broken: the money adds up to -5", 1, **options)
-            self.finds(
-                "auction.so -",
-                "",
-                "delays",
-                f"`bid` from buyer/2 to lot/1 {moment}, the invariant is broken: the money",
-                1,
-                skip="limits",
-                **options,
-            )
-
-    def test_a_mistake_in_the_invariant_is_named(self):
-        for mistake, build, sentence in [
-            ("WRONG_TYPE", (), "the invariant of lot has a wrong argument: there is no type `lots`"),
-            ("WRONG_RECORD", (), "the record of lot is a struct lot, which does not have 8 bytes"),
-            (
-                "NULL_POINTER",
-                ("auction.cpp", ""),
-                "the invariant itself has a fault: a NULL pointer, in auction_invariant\n",
-            ),
-        ]:
-            self.build_auction(mistake, *build)
-            self.assertIn(sentence, self.machine("run auction.so", 1, self.LINES))
-
-    def test_the_simulator_checks_the_invariant(self):
-        self.build_auction("WRONG_TYPE")
-        out = self.machine("test auction.so - --rounds 1 --skip invariant --simulate 1 --seed 1", 1, self.LINES)
-        self.assertRegex(out, r"n\d: the invariant is broken after position \d+: the invariant of lot")
-
-
-class Starters(KitCase):
+class StarterCase(KitCase):
     language_flag = ""
-    service_diagnostics = []
 
     def follow(self, words, lines):
         """Run the first commands that `machine new` prints, and return the output of `machine run`."""
@@ -687,19 +483,16 @@ class Starters(KitCase):
         self.assertIn("1 seeds, 0 failed", out)
         return self.machine(run, lines=lines)
 
+
+class Starters(StarterCase):
+    service_diagnostics = []
+
     def test_a_new_managed_machine_builds_passes_and_runs(self):
         self.assertEqual(
             self.follow("hall", "hold 7 for ada\nhold 7 for bob\n? list\n+ 10s\n? list\n"),
             "> hold 7 for ada\nada has seat 7 for ten seconds\n  * seat/7  held\n"
             "> hold 7 for bob\nrefused (code 2): the seat is taken\n> ? list\n1 held\nseat/7 ada\n"
             "> + 10s\ntick at 10s\n  * seat/7  free\n> ? list\n0 held\n",
-        )
-
-    @full_length_only
-    def test_new_entities_build_pass_and_run(self):
-        self.assertIn(
-            "tick at 10s\n  * tally/1  closed  total=5",
-            self.follow("tally --entities", "tally/1 add amount=5\n+ 10s\n"),
         )
 
     def test_a_new_plain_machine_builds_passes_and_runs(self):
@@ -782,12 +575,6 @@ class CppStarters(Starters):
         self.machine("test notes.so - --rounds 2 --length 20 --simulate 1 --seed 1", 0, lines)
 
         self.finds("notes.so -", "", "pointers", "an earlier call of Keep()", 2, lines='Keep {"key":"a"}\n')
-
-    def test_a_behaviour_may_omit_its_optional_members(self):
-        """Old versions of clang, which builds for the sandbox, do not warn about omitted members. g++ does."""
-        self.machine("new tally --entities --cpp")
-
-        self.machine("build tally.cpp --native '--flags=-Wextra -Werror'")
 
     def test_the_table_of_the_plain_c_template_is_valid_cpp(self):
         self.machine("new sum --plain")

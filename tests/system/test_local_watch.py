@@ -3,7 +3,7 @@
 
 import pathlib
 
-from harness import node, ports, process, settings
+from harness import ports, process, settings
 from harness.case import Case, full_length_only, main
 from harness.watched import Watched
 
@@ -27,7 +27,7 @@ LOCKSTEP_MANAGED("words", "1", .apply = apply, .query = query, .convert = conver
 """
 
 
-class Watch(Case):
+class WatchCase(Case):
     def setUp(self):
         super().setUp()
         self.root = pathlib.Path(self.directory)
@@ -44,6 +44,8 @@ class Watch(Case):
         (self.root / ".saving").write_text(text)
         (self.root / ".saving").rename(self.root / name)
 
+
+class Watch(WatchCase):
     def save_word(self, word):
         self.save("my parts/word.h", f'#define WORD "{word}"\n')
 
@@ -144,31 +146,6 @@ class Watch(Case):
             file.write(content)
         local.expect("active")
         self.assertEqual(local.call("query", "get"), "later 0")
-
-    @full_length_only
-    def test_typescript_follows_imports_and_shows_an_exception_with_its_line(self):
-        head = "import { command } from 'lockstep-machine';\nimport { work } from './lib/work';\n"
-        self.save("app.ts", head + "export const run = command(() => work());\n")
-        local = self.watch("app.ts", "--nodes", 1)
-        local.expect("failed")
-        (self.root / ".npm").mkdir()
-        node.npm_install(self.root / ".npm")
-        (self.root / ".npm/node_modules").rename(self.root / "node_modules")
-        local.expect("failed")  # the packages have started another build, which misses the import
-
-        self.save("lib/work.ts", "export function work() {\n  throw new Error('planted');\n}\n")
-        local.expect("writable")
-
-        local.call("propose", "run")
-        local.wait(lambda: "lib/work.ts:2" in "".join(local.texts("log")))
-
-        self.save("lib/work.ts", "export const work = () => 42;\n")
-        local.expect("active")
-        self.assertEqual(local.call("propose", "run"), "42")
-
-        self.assertIn("TABLE/ID", local.call("show", "notes", "1"))
-        local.call("show", "notes/1")  # probes for shards and entities
-        self.assertNotRegex(local.call("machine", "calls"), "Shards|Entities")
 
 
 if __name__ == "__main__":

@@ -58,12 +58,6 @@ def is_bad(node, code):
     )
 
 
-def entities_of(node, kind):
-    return sum(
-        int(line.split()[1]) for line in metric_lines(node) if line.startswith(f'lockstep_app_entities{{type="{kind}",')
-    )
-
-
 def machines_of(node):
     """The pids of the node's child processes, except those that verify a snapshot."""
     found = []
@@ -768,31 +762,6 @@ class Versions(BankCase):
         node.start(["--machine", repaired, "--substitute-for", sha256(self.first)[:12]])
         self.check_replicas("1", b"0")
         self.assertIn(sha256(repaired)[:12], self.lockstep("machine", "upgrade", "--configured"))
-
-
-class Metrics(MachineCase):
-    def test_entities_are_counted_through_an_upgrade_and_a_tick(self):
-        first, second = (
-            build(
-                settings.SOURCE / "tests/model/sim/machines/accounts.c",
-                f"{self.directory}/{n}.so",
-                f"-DVERSION={n}",
-                "-I",
-                settings.SOURCE,
-            )
-            for n in (1, 2)
-        )
-        self.nodes = self.cluster(machine=str(first)).start()
-        follower = self.nodes.followers(self.nodes.settled())[0]
-        self.lockstep("propose", 'account/1 pay {"type":"account","to":2,"cents":13}')  # the deposit is a fault
-        self.lockstep("propose", "account/1 print")
-        self.wait(lambda: metric(follower, "jobs") == metric(follower, 'app_faults_total{type="account"}') == 1)
-        self.assertIn("# TYPE lockstep_app_faults_total counter", metric_lines(follower))
-
-        self.lockstep("machine", "upgrade", second)
-        self.wait(lambda: follower.status_now().machine_version == "2" and entities_of(follower, "account") == 1)
-        self.lockstep("propose", "account/1 save")  # the timer pays into a new vault
-        self.wait(lambda: entities_of(follower, "vault") == 1)
 
 
 class OtherUsers(BankCase):

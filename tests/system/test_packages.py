@@ -13,7 +13,7 @@ import signal
 import tarfile
 import unittest
 
-from harness import node, process, programs, settings
+from harness import node, process, programs, settings, typescript
 from harness.case import Case, main, say
 from harness.guides import guide_blocks
 from harness.waiting import until
@@ -125,7 +125,7 @@ class Release(Case):
             "--transform=s/^package/lockstep-machine/",
             directory=project,
         )
-        node.npm_install(project)
+        typescript.npm_install(project)
         for words in (["build", "seats.ts"], ["test", "seats.so", "seats.txt"]):
             programs.run(lockstep, "machine", *words, directory=project)
 

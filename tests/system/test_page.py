@@ -17,10 +17,7 @@ from harness.browser import Browser
 from harness.case import Case, main
 from harness.cluster import Node, until
 from harness.ports import free_port
-from test_entities import pumps
 from test_machine import build, start_faulty, switched_on
-from test_shard_operation import PASS, SecureShards, two_shards
-from test_typescript import Project
 
 SCREENSHOTS = settings.BUILD / "screenshots"
 SILENT = ["unreachable", "", "", "", "", ""]
@@ -34,14 +31,33 @@ static int apply(struct lockstep_state *state, struct lockstep_bytes command)
 }
 LOCKSTEP_MANAGED("crash", "1", .apply = apply);
 """
+QUEUES = """#include <lockstep/state.h>
+static int apply(struct lockstep_state *state, struct lockstep_bytes queue)
+{
+    lockstep_job(state, lockstep_string(state, queue), queue);
+    return 0;
+}
+static int on_answer(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes answer)
+{
+    return 0;
+}
+LOCKSTEP_MANAGED("queues", "1", .apply = apply, .on_answer = on_answer);
+"""
+FAULTING = """#include <lockstep/state.h>
+static int apply(struct lockstep_state *state, struct lockstep_bytes command)
+{
+    const char *text = lockstep_string(state, command);
+    const bool is_good = strcmp(text, "ship") == 0;
+
+    lockstep_name_call(state, is_good ? "ship" : "flood");
+    return is_good ? 0 : lockstep_reject(state, LOCKSTEP_FAULTED, text);
+}
+LOCKSTEP_MANAGED("post", "1", .apply = apply);
+"""
 
 
 def page_of(node):
     return f"http://{node.client_endpoint}/"
-
-
-def shipments(directory):
-    return build(settings.SOURCE / "extensions/entities/tests/system/shipments.c", f"{directory}/shipments.so")
 
 
 def with_hostile_texts(value):
@@ -52,13 +68,21 @@ def with_hostile_texts(value):
     return HOSTILE + value if isinstance(value, str) else value
 
 
-def setUpModule():
-    SCREENSHOTS.mkdir(exist_ok=True)
-    PageCase.browser = Browser()
-    unittest.addModuleCleanup(PageCase.browser.close)
-
-
 class PageCase(Case):
+    browser = None  # all classes of a test program share it
+
+    @classmethod
+    def setUpClass(cls):
+        if PageCase.browser is None:
+            SCREENSHOTS.mkdir(exist_ok=True)
+            PageCase.browser = Browser()
+            unittest.addModuleCleanup(PageCase.browser.close)
+
+    def build_source(self, name, text):
+        source = pathlib.Path(self.directory, f"{name}.c")
+        source.write_text(text)
+        return build(source, source.with_suffix(".so"), "-g")
+
     def view(self):
         return types.SimpleNamespace(**self.browser.do("view"))
 
@@ -73,10 +97,6 @@ class PageCase(Case):
         if screenshot:
             self.browser.do("layOut", settings.FULL and str(SCREENSHOTS / screenshot))
         return seen
-
-    def knows_all_shards(self):
-        """Looks only at the shards' table, because a build without git also shows its commit as unknown."""
-        return not any("unknown" in row for row in self.browser.do("texts", "#shards tbody tr"))
 
     def see_health(self, screenshot=None):
         return self.see(
@@ -207,112 +227,21 @@ class Views(PageCase):
         view = self.see(lambda view: "Keys: 1" in view.text and "66 B of a quota" in view.text, "managed")
         self.assertNotRegex(view.text, "Dead letters|Waiting messages|Look up")
 
-    def test_queues_and_entities_are_shown_and_stuck_work_is_a_problem(self):
+    def test_queues_are_shown_and_stuck_work_is_a_problem(self):
+        plugin = self.build_source("queues", QUEUES)
         node = (
-            self.cluster(
-                name="pumps", nodes=1, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}}
-            )
+            self.cluster(name="pumps", nodes=1, machine=plugin, sections={"runner": {"stuck_after": "1s"}})
             .start()
             .leader()
         )
         self.open(node)
         self.see_health()
-        for key in ("repairs", "repairs", "q" * 31):
-            node.ask(f"pump/{key}", "service")
-        node.ask("pump/a", "run", ms=3600000)
-        view = self.see(
-            lambda view: len(view.application) == 4 and "other queue" in view.text and "running" in view.text,
-            "application",
-        )
+
+        for queue in (b"repairs", b"repairs", b"q" * 31):
+            node.write(queue)
+        view = self.see(lambda view: len(view.application) == 2 and "other queue" in view.text, "queues")
         self.assertEqual((view.level, view.application["repairs"][:2]), ("warn", ["2", "2"]))
-        self.assertEqual(view.application["pump"], ["3", "0", "2 idle, 1 running"])
         self.assertIn("lockstep jobs repairs", view.problems[0])
-
-    def look_up(self, type_name, key):
-        self.browser.do("fill", "#type", type_name)
-        self.browser.do("fill", "#key", key)
-        self.browser.do("press", "Enter")  # a click would miss the button if a new problem moved it
-
-    def test_an_entity_is_looked_up_and_followed_through_its_phases(self):  # F17
-        node = self.cluster(name="post", nodes=1, machine=shipments(self.directory)).start().leader()
-        key = f"Zoë 50% ?#&+ {HOSTILE}"
-        address = f"shipment/{key}"
-        record = {
-            "tracking": 2**64 - 1,
-            "kg": 1.5,
-            "to": {"name": HOSTILE, "zip": 0},
-            "stops": [500, 0],
-            "items": [{"name": "lamp", "cents": -(2**63)}, {"name": "42", "cents": 7}],
-        }
-        node.ask(address, "shipment", **record)
-        node.ask("shipment/2", "shipment")
-        self.assertRaisesRegex(AssertionError, "code: 1002", node.ask, "depot/north", "flood")
-        self.open(node)
-        view = self.see(lambda view: view.phases.get("announced") == ["2"])
-        self.assertEqual(
-            (len(view.phases), view.phases["on_the_road"], view.current, len(view.arrows)), (11, ["0", "scan"], [], 15)
-        )
-        for arrow in (
-            "announced to new: after 3 d",
-            "at_pickup_point to returning: miss, at a set time",
-            "any phase to lost: lose",
-            "in_customs to returning: returned inspect",
-        ):
-            self.assertIn(arrow, view.arrows)
-
-        self.look_up("shipment", key)
-        view = self.see(lambda view: view.current == ["announced"], "entity")
-        self.assertRegex(view.entity, f"^shipment/{re.escape(key)} Phase announced Timer in [23] days, at .* tracking ")
-        self.assertIn(
-            f"tracking {2**64 - 1} kg 1.5 is_fragile false note empty to name {HOSTILE} zip 0 stops 500 0 "
-            f"items name lamp cents {-(2**63)} name 42 cents 7",
-            view.entity,
-        )
-        self.assertEqual(view.images, 0)
-        node.ask(address, "collect")
-        self.see(
-            lambda view: (
-                view.current == ["collected"] and view.phases["collected"] == ["1"] and "Timer none" in view.entity
-            )
-        )
-
-        for absent, reason in (
-            ("3", "shipment/3 does not exist"),
-            ("x" * 201, "200 bytes"),
-            ("..", "cannot ask for this key"),
-        ):
-            self.look_up("shipment", absent)
-            self.assertEqual(self.see(lambda view: reason in view.entity).current, [])
-        self.browser.do("back")
-        self.see(lambda view: "200 bytes" in view.entity)
-
-        self.look_up("depot", "north")
-        view = self.see(
-            lambda view: "depot/north Phase open, stopped after a fault" in view.entity and view.phases,
-            "entity-with-one-phase",
-        )
-        self.assertEqual((view.phases, view.arrows), ({"open": ["1", "flood", "after 90 min"]}, []))
-
-    def test_entities_are_only_for_those_who_may_read(self):
-        cluster = self.cluster(name="post", nodes=1, machine=shipments(self.directory))
-        cluster.identity = cluster.secure()
-        watcher, port = cluster.grant("watcher", ["monitor"]), free_port()
-        cluster["n1"].environment["LOCKSTEP_LISTEN_MONITOR"] = f"127.0.0.1:{port}"
-        node = cluster.start().leader()
-        node.ask("shipment/1", "shipment")
-        link = f"http://127.0.0.1:{port}/#type=shipment&key=1"
-        self.browser.do("open", link)
-        self.assertEqual(
-            self.see(lambda view: "This port shows only figures" in view.entity, "entities-at-the-monitor-port").phases,
-            {},
-        )
-
-        status, denial = node.get("/v1/entities/shipment/1", watcher)  # the browser has no certificate
-        self.assertEqual(status, 403)
-        self.browser.do("open", link, None, denial)
-        self.see(
-            lambda view: 'only to those who may read them: client watcher lacks the permission "read' in view.entity
-        )
 
     def test_pointer_and_keys_choose_a_second_in_all_charts(self):
         node = self.cluster(name="invented-history", nodes=1).start().leader()
@@ -417,18 +346,6 @@ class Data(PageCase):
         for malformed in ("Y", "Y===", "Y%00==", "YQ==&after=a"):
             self.assertEqual(node.get(f"/v1/state/keys?after_base64={malformed}")[0], 400)
 
-    def test_entities_are_paged(self):
-        node = self.cluster(name="post", nodes=1, machine=shipments(self.directory)).start().leader()
-        keys = [HOSTILE, *map(str, range(29))]
-        for key in keys:
-            node.ask(f"shipment/{key}", "shipment")
-
-        self.browser.do("open", page_of(node) + "#source=type/shipment")
-        first = self.see(lambda view: view.listed and view.phases, "data-entities")
-        self.browser.do("activate", "#next")
-        second = self.see(lambda view: view.disabled == ["Next"])
-        self.assertCountEqual(first.listed + second.listed, keys)
-
     def test_rows_and_keys_are_only_for_operators(self):  # F13
         cluster = self.documents()
         cluster.identity = cluster.secure()
@@ -450,9 +367,7 @@ class Data(PageCase):
 
 class Calls(PageCase):
     def test_a_crash_leads_to_its_source_line(self):
-        source = pathlib.Path(self.directory, "crash.c")
-        source.write_text(CRASHING)
-        cluster = self.cluster(nodes=1, machine=build(source, source.with_suffix(".so"), "-g"))
+        cluster = self.cluster(nodes=1, machine=self.build_source("crash", CRASHING))
         node = cluster.start().leader()
         process.run([settings.PROGRAM, "propose", "x", "--to", node.client_endpoint], settings.timeout(60))
 
@@ -461,7 +376,7 @@ class Calls(PageCase):
         self.assertEqual(view.methods["refund command"], "0 0 1")
 
     def test_the_text_of_a_fault_is_only_for_those_who_may_see_raw_state(self):  # F13
-        cluster = self.cluster(name="post", nodes=1, machine=shipments(self.directory))
+        cluster = self.cluster(name="post", nodes=1, machine=self.build_source("post", FAULTING))
         cluster.identity = cluster.secure()
         grants = {
             "reader": ["read"],
@@ -473,13 +388,12 @@ class Calls(PageCase):
         port = free_port()
         cluster["n1"].environment["LOCKSTEP_LISTEN_MONITOR"] = f"127.0.0.1:{port}"
         node = cluster.start().leader()
-        node.ask("shipment/1", "shipment")
-        self.assertRaisesRegex(AssertionError, "code: 1002", node.ask, "depot/secret", "flood")
+        self.assertEqual([node.write(command).code for command in (b"ship", b"depot/secret")], [0, 1002])
 
         self.browser.do("open", f"http://127.0.0.1:{port}/")
         view = self.see(lambda view: view.faults, "faults-at-the-monitor-port")
-        self.assertEqual(view.methods["shipment.shipment command"], "1 0 0")
-        self.assertEqual(view.methods["depot.flood command"], "0 0 1")
+        self.assertEqual(view.methods["ship command"], "1 0 0")
+        self.assertEqual(view.methods["flood command"], "0 0 1")
         self.assertIn("Their texts need the permissions read and operate", view.text)
         self.assertNotIn("secret", view.text)
         for name, client in clients.items():
@@ -509,79 +423,6 @@ class Calls(PageCase):
         view = self.see(lambda view: "Write stalls 250 ms" in view.captions, "state-on-disk")
         self.assertRegex(view.text, r"Backfill of orders\s+400 of 1,000 rows")
         self.assertRegex(view.text, r"80 ms\s+for positions 7 to 9\s+lockstep machine replay \S+ --until 7")
-
-
-class Exceptions(PageCase, Project):
-    def test_an_exception_leads_to_its_source_line_and_can_be_replayed(self):
-        node = self.cluster(nodes=1, machine=self.build("throwing")).start().leader()
-        for command in ("good", "declined", "invented", *[json.dumps({"bad": HOSTILE})] * 5):
-            node.write(command.encode())
-        self.run_here(settings.PROGRAM, "query", "look", "--to", node.client_endpoint)
-
-        self.open(node)
-        view = self.see(lambda view: len(view.faults) == 3 and re.search("to [1-9]", view.ranges[2]), "exceptions")
-        expected = {
-            "good command": "1 0 0",
-            "declined command": "0 1 0",
-            "apply command": "0 1 0",
-            "bad command": "0 0 5",
-            "look query": "0 0 1",
-            "later timer": "0 0 1",
-        }
-        self.assertEqual({name: view.methods.get(name) for name in expected}, expected)
-        self.assertIn("has faulted in 6 calls", view.problems[0])
-        self.assertIn(
-            'lockstep_calls_total{kind="command",method="bad",outcome="faulted"} 5\n', node.get("/metrics")[1]
-        )
-
-        (fault,) = (fault for fault in view.faults if "5 times" in fault)
-        self.assertIn(f"Error: {HOSTILE} at fail (throwing.ts:8)", fault)
-        self.assertEqual(view.images, 0)
-        self.assertIn("at fail (throwing.ts:8)", self.machine("calls", "--to", node.client_endpoint))
-
-        replay = re.search(r"replay \S+ --until \d+", fault)[0]
-        self.assertIn("at fail (throwing.ts:8)", self.machine(*replay.split(), stdin=".step\n"))
-
-
-class OfShards(PageCase):
-    def test_the_page_shows_all_shards_and_links_to_their_pages(self):
-        shards, one, two = two_shards(self)
-        shards.move("runner/2", 2)
-        shards.lockstep("propose", "runner/1 " + PASS)
-        self.open(one)
-        view = self.see(
-            lambda view: (
-                "1,023" in view.text and view.application.get("runner", [0])[0] == "2" and self.knows_all_shards()
-            ),
-            "shards",
-        )
-        self.assertEqual((self.browser.do("texts", "h1"), view.links), (["s1, shard 1"], [page_of(two)]))
-        self.assertEqual(
-            self.browser.do("texts", "#shards tbody tr"),
-            ["Shard 1 1,023 1 Working normally this shard", f"Shard 2 1 1 Working normally {two.client_endpoint}"],
-        )
-
-        self.browser.do("open", page_of(one) + "#type=runner&key=2")
-        self.see(lambda view: "runner/2 Phase" in view.entity and "batons 1" in view.entity)  # SV18
-        two.terminate()
-        view = self.see(lambda view: view.level == "bad" and "Application, in 1 of 2 shards" in view.text, "shard-down")
-        self.assertEqual(
-            (view.headline, view.problems[-1][:32]), ("Another shard has a problem", "Shard 2: Its figures are missing")
-        )
-        shards.hold(1)
-        self.see(
-            lambda view: "Shard 1 is rejoining" in view.text and "lockstep shard rejoin" in view.problems[0],
-            "shard-rejoining",
-        )
-
-    def test_with_tls_the_monitor_port_shows_all_shards_and_links_to_monitor_ports(self):
-        shards, one, two = two_shards(self, SecureShards)
-        self.browser.do("open", f"http://{one.monitor}/")
-        self.see(lambda view: "relay.pem cannot be read" in view.text)
-        shards[1].authority.client("relay")
-        self.assertEqual(
-            self.see(lambda view: view.links and self.knows_all_shards()).links, [f"http://{two.monitor}/"]
-        )
 
 
 if __name__ == "__main__":

@@ -349,33 +349,7 @@ class Sources(ReplayCase):
             self.replay(code=7)
 
 
-class OtherKinds(ReplayCase):
-    @full_length_only
-    def test_an_entity_is_watched_and_debugged_when_another_entity_changes_it(self):
-        shop = self.build("shop", settings.SOURCE / "extensions/entities/examples/shop/order.c", "--native")
-        self.start(shop)
-        for order in 1, 2:
-            self.lockstep("ask", f"order/{order}", "place", "customer=7", "cents=5", "--to", self.source)
-        answer = pathlib.Path(self.directory, "answer")
-        answer.write_text("#!/bin/sh\necho charged payment=1\n")
-        answer.chmod(0o755)
-        self.lockstep("work", "payments", "--exec", answer, "--count", 1, "--to", self.source)
-        self.lockstep("ask", "order/1", "ship", "--to", self.source)
-        out = self.replay("--key", "order/2")
-        self.assertRegex(
-            out,
-            rf"\d+  {TIME}  order/2 place customer=7 cents=5\n  before  \(absent\)\n"
-            r"  after   order/2  placed .*timer in 15m",
-        )
-        (change,) = self.records("change", "--key", "customer/7")
-        self.assertIn("ship", change["command"]["payload"])
-        out = self.replay("--until", change["command"]["position"], "--gdb", lines=["continue", "continue"])
-        self.assertRegex(out, r"Breakpoint \d+, order_ship (.*\n)*.*Breakpoint \d+, customer_")
-        sandboxed = self.build("sandboxed", settings.SOURCE / "extensions/entities/examples/shop/order.c")
-        self.assertIn(
-            "--native", self.replay("--until", change["command"]["position"], "--gdb", "--machine", sandboxed, code=2)
-        )
-
+class Services(ReplayCase):
     @full_length_only
     def test_a_method_of_a_service_is_asked_and_shown_in_json(self):
         bank = shutil.copytree(settings.SOURCE / "examples/service", self.builds / "service")

@@ -10,13 +10,10 @@ import threading
 
 from harness import settings
 from harness.case import main, say
-from harness.shards import Shards
 from test_languages import CRATE, LanguageCase
 from test_machine import BANK
 
-RUNNERS = settings.SOURCE / "extensions/entities/tests/system/runners.c"
 LOAD_PAUSE_SECONDS = settings.by_length(0.05, 0.05, 0)
-SHARD_NODES = settings.by_length(1, 1, 3)  # the managed state machine always has three replicas
 
 
 def with_other_runtime(file, sentence=b"", formats=(0, 0)):
@@ -89,19 +86,6 @@ class Runtimes(RuntimeCase):
     def test_a_managed_machine(self):
         self.machine(f"build {BANK}")
         self.bank_there_and_back(self.folder / "bank.so")
-
-    def test_entities_in_the_sandbox_on_two_shards(self):
-        self.assertIn("in the sandbox", self.machine(f"build {RUNNERS}"))
-        shards = Shards(self, nodes=SHARD_NODES, machine=str(self.folder / "runners.so"))
-        shards.add()
-        shards.move("runner/2", 2)
-
-        def send(_):
-            shards.lockstep("ask", "runner/1", "pass", "to=2")
-            return shards.run("ask", "runner/2", "juggle")[2]
-
-        count = self.there_and_back([shards[1], shards[2]], self.folder / "runners.so", "; it takes", send)
-        self.wait(lambda: f'{{"batons":{count}}}' in shards.lockstep("query", "runner/2"))
 
     def test_a_runtime_that_cannot_read_the_state_is_refused_and_one_without_a_way_back_needs_a_confirmation(self):
         self.machine(f"build {BANK}")

@@ -11,7 +11,7 @@ import unittest
 import urllib.error
 import urllib.request
 
-from harness import node, privileges, process, programs, settings
+from harness import privileges, process, programs, settings, typescript
 from harness.guides import guide_blocks
 from harness.waiting import until
 
@@ -155,7 +155,7 @@ class Archive(unittest.TestCase):
 
     def test_a_typescript_plugin_runs(self):
         self.on_host("lockstep machine new seats --typescript")
-        node.npm_install(self.home)  # links into the source tree, which only our own user may be able to read
+        typescript.npm_install(self.home)  # links into the source tree, which only our own user may be able to read
         programs.run(self.home / "opt/lockstep/bin/lockstep", "machine", "build", "seats.ts", directory=self.home)
 
         self.in_bare_root("lockstep machine test seats.so seats.txt")
@@ -175,6 +175,6 @@ class Archive(unittest.TestCase):
 
 if __name__ == "__main__":
     privileges.require_namespaces()
-    node.typescript()  # needs the network
+    typescript.machines()  # needs the network
     privileges.enter(network=True)
     unittest.main(verbosity=2)

@@ -152,11 +152,9 @@ class Libraries(ToolchainCase):
 
     def test_a_misused_archive_is_explained(self):
         self.write("text.a", "text")
-        self.shell("lockstep machine new actors --entities")
 
         self.assertIn("not a static library", self.shell("lockstep machine build hall.c text.a", 2))
         self.assertIn("name the source", self.shell("lockstep machine build libown.a", 2))
-        self.assertIn("--native", self.shell("lockstep machine build actors.c libown.a", 2))
 
     def test_a_forgotten_library_fails_the_build(self):
         self.assertIn("ZSTD_versionString", self.shell("lockstep machine build hall.c", 2))

@@ -174,14 +174,14 @@ long_sanitizers() {
 
 long_upgrade() {
     local -x LOCKSTEP_FULL=1
-    local machine
+    local file
     ensure build test typescript node system
     built || return
     check "backups, data directories and plugins of releases" system_python tests/system/test_upgrade.py Samples Plugins
-    check "upgrade to the next format level: two shards under load" system_python tests/system/test_builds.py Shop
     check "upgrade to another runtime: Rust" system_python tests/system/test_runtimes.py Rust
-    for machine in Kv Etcd EtcdHistory TypeScript Shop; do
-        check "upgrade from the last release: $machine" system_python tests/system/test_upgrade.py "$machine"
+    check "upgrade from the last release: kv" system_python tests/system/test_upgrade.py Kv
+    for file in extensions/*/tests/system/test_*_upgrade.py; do
+        [ ! -f "$file" ] || check "upgrade from the last release: ${file%%/tests/*}" system_python "$file"
     done
 }
 

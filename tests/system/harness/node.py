@@ -6,7 +6,6 @@ import fcntl
 import filecmp
 import functools
 import os
-import pathlib
 import shutil
 import subprocess
 import sys
@@ -45,32 +44,6 @@ def browser():
 
 def published():
     return installed("tests/system/published")
-
-
-def typescript():
-    """The tests' machines in TypeScript.
-
-    Their node_modules has all that a project needs, with both packages of lockstep.
-    """
-    machine = "extensions/typescript/lockstep-machine"
-    package()
-    tree = installed("extensions/typescript/tests/system/typescript", machine)
-    for name, folder in (("lockstep-client", "clients/node"), ("lockstep-machine", machine)):
-        with contextlib.suppress(FileExistsError):
-            (tree / "node_modules" / name).symlink_to(os.path.relpath(modules().parent / folder, tree / "node_modules"))
-    return tree
-
-
-def npm_install(folder):
-    """Stands for `npm install` in a project of TypeScript, without a network.
-
-    The project may have its own lockstep-machine.
-    """
-    modules = pathlib.Path(folder, "node_modules")
-    modules.mkdir()
-    for module in (typescript() / "node_modules").iterdir():
-        own = pathlib.Path(folder, module.name)
-        (modules / module.name).symlink_to(own if own.exists() else module)
 
 
 def copy_if_changed(source, target):
@@ -124,8 +97,6 @@ def install(tree):
 if __name__ == "__main__":  # before the tests, so that none of them waits for the network
     package()
     browser()
-    if (settings.SOURCE / "extensions/typescript").exists():
-        typescript()
 
     if "--no-extended" not in sys.argv:  # only the suite extended uses the extensions' other programs
         for lock_file in settings.SOURCE.glob("extensions/*/tests/system/*/package-lock.json"):

@@ -87,7 +87,7 @@ class Program:
         return node.package(self.source, self.build)
 
     def machine(self, source):
-        """Build a machine of entities with this build's runtime, and without the sandbox."""
+        """Build a state machine with this build's runtime. Entities get no sandbox."""
         run(self.path, "machine", "build", "--native", source.name, directory=source.parent)
         return source.with_suffix(".so")
 

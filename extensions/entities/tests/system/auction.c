@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* auction.c - entities with an invariant, for test_kit.py, in C and C++. A buyer pays a bid in advance, and gets the money back if the
+/* auction.c - entities with an invariant, for test_entity_kit.py, in C and C++. A buyer pays a bid in advance, and gets the money back if the
  * bid loses. A lot closes after an hour. -DMISTAKE=NAME plants a mistake. */
 #include <inttypes.h>
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* mistaken_entities.c - entities for test_kit.py, with the mistake that the variable MACHINE_MISTAKE names. A poll asks two voters,
+/* mistaken_entities.c - entities for test_entity_kit.py, with the mistake that the variable MACHINE_MISTAKE names. A poll asks two voters,
  * and each voter answers and starts a job. The macros make other versions. */
 #include <stdbool.h>
 #include <stdlib.h>

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* shipments.c - entities for test_page.py. A shipment has ten phases and a nested record. A depot has a single phase. */
+/* shipments.c - entities for test_entity_page.py. A shipment has ten phases and a nested record. A depot has a single phase. */
 #include "lockstep/entity.h"
 
 /* clang-format off */

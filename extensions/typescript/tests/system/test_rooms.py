@@ -20,7 +20,7 @@ import urllib.error
 import urllib.request
 from concurrent import futures
 
-from harness import node, ports, process, settings
+from harness import ports, process, settings, typescript
 from harness.browser import Browser
 from harness.case import Case, main, say
 from harness.waiting import until
@@ -36,7 +36,7 @@ class Rooms(Case):
         self.project = shutil.copytree(
             settings.SOURCE / "extensions/typescript/examples/rooms", pathlib.Path(self.directory, "rooms")
         )
-        node.npm_install(self.project)
+        typescript.npm_install(self.project)
 
     def start_demo(self):
         self.base, self.output = ports.free_base(), pathlib.Path(self.directory, "out")

@@ -10,7 +10,7 @@ import re
 import shutil
 import urllib.request
 
-from harness import node, process, settings
+from harness import process, settings, typescript
 from harness.case import Case, full_length_only, main
 from harness.cluster import until
 from test_readers import reader_page_faults
@@ -27,7 +27,7 @@ class Project(Case):
         shutil.copytree(
             settings.SOURCE / "extensions/typescript/tests/system/typescript", self.directory, dirs_exist_ok=True
         )
-        node.npm_install(self.directory)
+        typescript.npm_install(self.directory)
 
     def run_here(self, *command, stdin="", **environment):
         code, out, errors = process.run(

@@ -5,7 +5,7 @@ import pathlib
 import re
 import sys
 
-from harness import node, process, python_client, settings
+from harness import process, python_client, settings, typescript
 from harness.case import main
 from harness.guides import VARYING_WITH_UPGRADES, GuideCase, code_blocks, steps
 
@@ -41,7 +41,7 @@ class TypeScript(GuideCase):
             next(i for i, (command, _) in enumerate(guide) if word in command) for word in ("npm test", "seats-2.so")
         )
         self.follow([new])
-        node.npm_install(folder)
+        typescript.npm_install(folder)
         self.follow(guide[:tested])
         self.run_code(folder)
         self.follow(guide[tested:edited])
@@ -58,7 +58,7 @@ class Data(GuideCase):
 
     def test_the_guide_lists_exports_and_loads_a_table(self):
         self.follow([("lockstep machine new shop --typescript", "...")])
-        node.npm_install(self.directory)
+        typescript.npm_install(self.directory)
         pathlib.Path(self.directory, "shop.ts").write_text(code_blocks(self.document, "ts")[0])
 
         # The subshell keeps standard error out of the file.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Has an exception in each kind of handler, for test_page.py.
+// Has an exception in each kind of handler, for test_typescript_page.py.
 import { command, query, refuse, timer } from 'lockstep-machine';
 
 const anything = { '~standard': { validate: (value: unknown) => ({ value }) } } as any;
