@@ -19,8 +19,20 @@ from harness import process, settings  # noqa: E402
 from harness.cluster import Cluster, until  # noqa: E402
 from harness.tls import Authority  # noqa: E402
 
-# Only comparisons with etcd need the client of that extension.
-etcd = importlib.import_module("harness.etcd") if (settings.SOURCE / "extensions/etcd").exists() else None
+
+def harness_module(name, extension):
+    """Return None if the extension is missing. A benchmark then omits the parts that need it."""
+    return importlib.import_module(f"harness.{name}") if extension in settings.EXTENSIONS else None
+
+
+def available(parts):
+    """parts: the extension that each part needs, or None. Returns those parts that this tree can run."""
+    return [part for part, extension in parts.items() if extension is None or extension in settings.EXTENSIONS]
+
+
+etcd = harness_module("etcd", "etcd")
+stock = harness_module("stock", "entities")
+typescript = harness_module("typescript", "typescript")
 
 # Under full load a node of a small host may be silent for a second, and an election would fail the calls in flight.
 ELECTION_MS = 10_000

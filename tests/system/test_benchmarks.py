@@ -10,6 +10,11 @@ from harness.case import Case, main
 FIGURE = r"[^|]*\| [\d,.]+"  # the rest of a row's name, and the number in the next cell
 
 
+def needs(*extensions):
+    """Decorate a test that exists only if the tree has these extensions."""
+    return lambda test: test if set(extensions) <= settings.EXTENSIONS else None
+
+
 class Benchmarks(Case):
     @classmethod
     def setUpClass(cls):
@@ -28,6 +33,7 @@ class Benchmarks(Case):
         for name in names:
             self.assertRegex(out, name + FIGURE)
 
+    @needs("etcd", "typescript")
     def test_run_replaces_every_table_of_the_guide_and_nothing_else(self):
         tree, page = pathlib.Path(self.directory), "docs/performance.md"
         (tree / "docs").mkdir()
@@ -48,6 +54,7 @@ class Benchmarks(Case):
         out = self.bench("failover", "--kills 1 --freezes 1", "--dir", self.directory)
         self.check_rows(out, "killed leader", "frozen leader")
 
+    @needs("entities")
     def test_pauses_times_a_crash_and_a_restart(self):
         out = self.bench("pauses", "--states small --tries 1 --nodes 1", "--dir", self.directory)
         self.check_rows(out, "small")
@@ -55,20 +62,27 @@ class Benchmarks(Case):
     def test_state_compares_two_builds(self):
         options = "--keys 10000 --rounds 1 --memtables 10 --bandwidth 500"
         out = self.bench("state", options, "--old-build", settings.BUILD, "--dir", self.directory)
-        self.check_rows(out, "random gets", "restart", "adding a member", "etcd-api", "a scattered turn")
+        self.check_rows(out, "random gets", "restart", "adding a member")
+        for extension, row in (("etcd", "etcd-api"), ("entities", "a scattered turn")):
+            if extension in settings.EXTENSIONS:
+                self.check_rows(out, row)
+
         old_is_empty = r"[^|]*\| "  # these parts run only this build
         self.check_rows(out, "for a seek" + old_is_empty, "overwriting 10 memtables" + old_is_empty)
         self.check_rows(out, "transfers: per second", "first scan", "kv, batches")
 
+    @needs("entities", "typescript")
     def test_migration_upgrades_each_runtime_under_load(self):
         out = self.bench("migration", "--rows 2000 --nodes 1")
         self.check_rows(out, "typescript", "entities")
 
+    @needs("etcd", "sql")
     def test_queries_compares_two_builds(self):
         arguments = "--only throughput,hold,instructions,lists --rows 1000 --rounds 1 --seconds 0.1 --mb 5 --stores new"
         out = self.bench("queries", arguments, "--old-build", settings.BUILD, "--dir", self.directory)
         self.check_rows(out, "beside a report", "GROUP BY", "a scan", "a query of one row", "slowest small read")
 
+    @needs("sql")
     def test_sql_times_statements(self):
         out = self.bench(
             "sql", "--only statements --rounds 1", "--dir", self.directory, directory="extensions/sql/tests/bench"

@@ -15,6 +15,7 @@ import sys
 
 SOURCE = pathlib.Path(__file__).resolve().parents[3]
 BUILD = pathlib.Path(os.environ.get("LOCKSTEP_BUILD", SOURCE / "build")).resolve()
+EXTENSIONS = {path.parent.name for path in SOURCE.glob("extensions/*/meson.build")}  # those that this tree has
 # For cc, after a machine's sources.
 MACHINE_FLAGS = [
     "-shared",
