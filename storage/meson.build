@@ -5,7 +5,7 @@ lib_storage = static_library(
   'backup/backup.c',
   'backup/fetch.c',
   'backup/follow.c',
-  'backup/order.c',
+  'backup/incarnation_order.c',
   'backup/plan.c',
   'backup/points.c',
   'ballast.c',

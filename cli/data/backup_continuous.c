@@ -31,7 +31,7 @@
 #include "cli/shards/group_client.h"
 #include "lockstep/machine.h"
 #include "storage/backup/follow.h"
-#include "storage/backup/order.h"
+#include "storage/backup/incarnation_order.h"
 
 /* --- follow --- */
 

@@ -13,7 +13,7 @@
 #include "base/text.h"
 #include "cli/data/backup_client.h"
 #include "cli/data/offline.h"
-#include "storage/backup/order.h"
+#include "storage/backup/incarnation_order.h"
 
 #define ALONE_ADVICE                                                                                                   \
     "'lockstep backup verify --list' shows the restorable ranges; --shard N --alone takes one shard without a "        \

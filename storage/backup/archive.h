@@ -125,7 +125,7 @@ static inline size_t archive_log_count(const struct archive *archive)
     return ARCHIVE_COUNT(struct archive_log, archive->logs);
 }
 
-/* List one directory for each archive in DIR. The order means nothing; see order.h. The caller closes *ret, which holds
+/* List one directory for each archive in DIR. The order means nothing; see incarnation_order.h. The caller closes *ret, which holds
  * struct archive_folder. ENOTFOUND; EINVAL: no directory, or its path is too long; EIO, ENOMEM. */
 int archive_folders(const struct disk *disk, const char *directory, struct buffer *ret, char *why, size_t why_capacity);
 /* The directory in DIR to which an incarnation's new files are written. */

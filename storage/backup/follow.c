@@ -25,7 +25,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
-#include "storage/backup/order.h"
+#include "storage/backup/incarnation_order.h"
 
 enum {
     LOG_PER_SNAPSHOT = 4, /* log growth alone makes a base due no sooner than at this multiple of the snapshot's size */

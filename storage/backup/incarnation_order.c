@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* order.c - decides which incarnation in a backup directory has the newest data.
+/* incarnation_order.c - decides which incarnation in a backup directory has the newest data.
  *
  * Several hosts may have written the directory, so only the logs can tell. They offer two orders, and neither suffices:
  *
@@ -9,7 +9,7 @@
  *
  * An incarnation therefore *supersedes* another only if both agree: it has the higher number, and its backup begins
  * after the other one ends. The newest incarnation is the one that supersedes all others (BK10). */
-#include "storage/backup/order.h"
+#include "storage/backup/incarnation_order.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* order.h - orders the incarnations in the directory of a continuous backup, and chooses one to restore (BK10).
+/* incarnation_order.h - orders the incarnations in the directory of a continuous backup, and chooses one to restore (BK10).
  * Thread: the caller's. Waits for the disk; allocates; writes nothing. `why` is a message for the user. */
-#ifndef LOCKSTEP_STORAGE_BACKUP_ORDER_H
-#define LOCKSTEP_STORAGE_BACKUP_ORDER_H
+#ifndef LOCKSTEP_STORAGE_BACKUP_INCARNATION_ORDER_H
+#define LOCKSTEP_STORAGE_BACKUP_INCARNATION_ORDER_H
 
 #include "storage/backup/archive.h"
 

@@ -19,7 +19,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
-#include "storage/backup/order.h"
+#include "storage/backup/incarnation_order.h"
 
 #define PLAN_ADVICE "`lockstep backup verify --list` shows the restorable ranges"
 

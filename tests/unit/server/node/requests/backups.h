@@ -12,7 +12,7 @@
 #include "server/node/health/overview.h"
 #include "server/node/layers.h"
 #include "storage/backup/follow.h"
-#include "storage/backup/order.h"
+#include "storage/backup/incarnation_order.h"
 #include "storage/backup/plan.h"
 #include "storage/backup/points.h"
 #include "storage/state.h"
