@@ -10,15 +10,25 @@ import tarfile
 
 from harness import node, process, settings
 from harness.case import Case, full_length_only, main
+from harness.clients import readme_parts
 from test_machine import build
 
 
-class Package(Case):
+class PackageCase(Case):
     def succeed(self, *command, directory, environment=None):
         code, out, err = process.run(command, settings.timeout(120), environment, directory)
         self.assertEqual(code, 0, out + err)
         return out
 
+    def check_examples(self, markdown, server, directory):
+        """Run the examples as one program, which must print what their comments say."""
+        program = "".join(re.findall(r"(?s)```js\n(.*?)```", markdown))
+        environment = {"LOCKSTEP_ENDPOINTS": server.client_endpoint}
+        out = self.succeed("node", "--input-type=module", "-e", program, directory=directory, environment=environment)
+        self.assertEqual(out.splitlines(), re.findall(r"console\.log.*; // (.*)", program))
+
+
+class Package(PackageCase):
     def test_the_tests_without_a_cluster_pass(self):
         self.succeed("node", "test/offline.js", directory=node.package())
 
@@ -37,20 +47,10 @@ class Package(Case):
         for dependency in json.loads((modules / "lockstep-client/package.json").read_text())["dependencies"]:
             shutil.copytree(node.package() / "node_modules" / dependency, modules / dependency)
 
-        program = "".join(re.findall(r"(?s)```js\n(.*?)```", (node.package() / "README.md").read_text()))
-        nodes = self.cluster(
-            nodes=1,
-            machine=build(settings.SOURCE / "extensions/entities/examples/shop/order.c", modules.parent / "order.so"),
-        ).start()
-        out = self.succeed(
-            "node",
-            "--input-type=module",
-            "-e",
-            program,
-            directory=self.directory,
-            environment={"LOCKSTEP_ENDPOINTS": nodes.settled().client_endpoint},
-        )
-        self.assertEqual(out.splitlines(), re.findall(r"console\.log.*; // (.*)", program))
+        machine = build(settings.SOURCE / "examples/orders/orders.c", modules.parent / "orders.so")
+        server = self.cluster(nodes=1, machine=machine).start().settled()
+        readme, _ = readme_parts("node")
+        self.check_examples(readme, server, self.directory)
 
 
 if __name__ == "__main__":

@@ -12,11 +12,12 @@ import urllib.request
 
 from harness import ports, process, python_client, settings
 from harness.case import Case, full_length_only, main
+from harness.clients import readme_parts
 from harness.waiting import until
 from test_machine import build
 
 PACKAGE = settings.SOURCE / "clients/python"
-SHOP = settings.SOURCE / "extensions/entities/examples/shop"
+ORDERS = settings.SOURCE / "examples/orders/orders.c"
 
 MISTAKEN = """
 import lockstep
@@ -32,23 +33,19 @@ from lockstep.v1 import jobs_pb2
 client, shared = lockstep.Client(), lockstep.AsyncClient()
 if os.fork() != 0:
     os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
-watch, earlier = asyncio.run(shared.watch("order/late")), client.watch("order")
+watch, earlier = asyncio.run(shared.watch_events("order/late", exact=True)), client.watch_events("order/")
 earlier.close()
 for waiting in (lambda: watch.next(timeout=0.01), lambda: asyncio.wait_for(anext(watch), 0.01)):
     with contextlib.suppress(TimeoutError):
         asyncio.run(waiting())
-client.ask("order/late", "place", {"cents": 1})
-print(asyncio.run(watch.next()).phase)
-client.ask("order/late", "cancel")
-print(next(client.watch("order/late", start=watch.bookmark)).phase)
+client.propose("place late 1")
+print(asyncio.run(watch.next()).data.decode())
+client.propose("cancel late")
+print(next(client.watch_events("order/late", exact=True, start=watch.bookmark)).data.decode())
 commands = client.watch_events(commands=True)
-client.ask("order/later", "place", {"cents": 1})
-print(next(event.command.effect for event in commands if b"order/later" in event.data))
-print(next(client.watch("order/later", prefix=True, start=earlier.bookmark)).address)
-try:
-    client.watch("oder")
-except lockstep.Refused as error:
-    print(error.code)
+client.propose("place later 1")
+print(next(event.command.effect for event in commands if b"place later" in event.data))
+print(next(client.watch_events("order/later", start=earlier.bookmark)).name.decode())
 async def cancel_worker():
     async def handle(job):
         running.cancel()
@@ -93,15 +90,15 @@ import asyncio, os, warnings, lockstep
 from concurrent import futures
 # Python 3.12 and later
 warnings.filterwarnings("ignore", "This process .* is multi-threaded, use of fork", DeprecationWarning)
-client, prefix = lockstep.Client(timeout=60), f"order/{sys.argv[1]}/"
+client, prefix = lockstep.Client(timeout=60), f"{sys.argv[1]}/"
 def place(key):
     assert asyncio._get_running_loop() is None
-    return client.ask(f"{prefix}{key}", "place", {"cents": 1})
+    return client.propose(f"place {prefix}{key} 1")
 def place_many():
     with futures.ThreadPoolExecutor(10) as pool:
         list(pool.map(place, (f"{os.getpid()}-{number}" for number in range(50))))
 place("first")
-watch = client.watch(f"{prefix}last")
+watch = client.watch_events(f"order/{prefix}last")
 if os.fork() == 0:
     place_many()
     try:
@@ -111,12 +108,12 @@ if os.fork() == 0:
 place_many()
 assert os.wait()[1] == 0
 place("last")
-print(next(watch).phase, len(list(client.list(prefix))))
+print(next(watch).data.decode(), client.query(f"count {prefix}").reply.decode())
 """
 
 
-class Package(Case):
-    """The tests share one installation."""
+class InstalledCase(Case):
+    """The tests of a class share one installation."""
 
     @classmethod
     def setUpClass(cls):
@@ -133,16 +130,18 @@ class Package(Case):
             code, out, errors = process.run(command, settings.timeout(60))
             assert code == 0, out + errors
 
+    def succeed(self, *command, **options):
+        code, out, errors = process.run(command, settings.timeout(60), **options)
+        self.assertEqual((code, errors), (0, ""), out)
+        return out
+
+
+class Package(InstalledCase):
     def setUp(self):
         super().setUp()
         self.folder = pathlib.Path(self.directory)
         self.service = self.folder / "service.py"
         self.service.write_text(re.search(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), re.S)[1])
-
-    def succeed(self, *command, **options):
-        code, out, errors = process.run(command, settings.timeout(60), **options)
-        self.assertEqual((code, errors), (0, ""), out)
-        return out
 
     def test_the_dependencies_of_the_package_are_met(self):
         """Debian 13's h2 declares a newer hyperframe than Debian has, so pip cannot resolve the indirect dependencies
@@ -154,7 +153,7 @@ class Package(Case):
     @full_length_only
     def test_the_installed_package_is_typed(self):
         mypy = "/usr/bin/python3", "-m", "mypy", "--cache-dir", self.folder / "cache"
-        self.succeed(*mypy, "lockstep", SHOP / "worker.py", self.service, directory=self.copy)
+        self.succeed(*mypy, "lockstep", self.service, directory=self.copy)
         _, out, _ = process.run(
             [*mypy, "--python-executable", self.python, "-c", MISTAKEN], settings.timeout(60), directory=self.folder
         )
@@ -176,23 +175,23 @@ class Package(Case):
             log.read_text,
         )
         with request() as events, request(b'{"cents":5}') as placed:
-            self.assertEqual((placed.read(), events.readline()), (b'{"phase": "placed"}', b'data: "placed"\n'))
+            self.assertEqual((placed.read(), events.readline()), (b'{"status": "placed"}', b'data: "placed"\n'))
         with self.assertRaisesRegex(urllib.error.HTTPError, "409"):
-            request(b"{}")
+            request(b'{"cents":5}')
 
     def test_the_package_can_be_imported_from_a_checkout(self):
         subprocess.run([sys.executable, "-B", "-c", "import lockstep; lockstep.Client"], cwd=PACKAGE, check=True)
 
     def test_the_installed_package_does_what_its_guide_shows(self):
-        server = self.cluster(nodes=1, machine=build(SHOP / "order.c", self.folder / "order.so")).start().settled()
+        server = self.cluster(nodes=1, machine=build(ORDERS, self.folder / "orders.so")).start().settled()
         environment = {"LOCKSTEP_ENDPOINTS": server.client_endpoint}
-        self.succeed(
-            self.python, "-m", "doctest", PACKAGE / "README.md", environment=environment, directory=self.folder
-        )
+        readme, _ = readme_parts("python")
+        (self.folder / "README.md").write_text(readme)
+        self.succeed(self.python, "-m", "doctest", "README.md", environment=environment, directory=self.folder)
         self.check_service(environment)
         own_stubs = {"PYTHONPATH": str(settings.BUILD / "tests/system/stubs")}
         out = self.succeed(self.python, "-c", LIFE, environment=environment | own_stubs, directory=self.folder)
-        self.assertEqual(out.splitlines(), ["placed", "cancelled", "applied", "order/later", "1014", "1"])
+        self.assertEqual(out.splitlines(), ["placed", "cancelled", "applied", "order/later", "1"])
         self.assertEqual(
             self.succeed(self.python, "-c", WORKERS, environment=environment, directory=self.folder), "SIG_DFL\n"
         )

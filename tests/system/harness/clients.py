@@ -4,6 +4,7 @@
 import functools
 import itertools
 import json
+import re
 import subprocess
 import threading
 from concurrent import futures
@@ -109,6 +110,14 @@ def open_clients(case, endpoints, environment=None, timeout=SECONDS):
     return [
         driver.open(endpoints, timeout) for driver in start_drivers(case.addCleanup, environment, ("python", "node"))
     ]
+
+
+def readme_parts(package):
+    """Return a package's README without its section on entities, and that section. Their examples need different state
+    machines."""
+    readme = (settings.SOURCE / "clients" / package / "README.md").read_text()
+    entities = re.search(r"(?ms)^## Entities\n.*?(?=^## )", readme)[0]
+    return readme.replace(entities, ""), entities
 
 
 def behaviour(test):
