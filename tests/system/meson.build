@@ -38,7 +38,7 @@ system_tests = {
   'cert': ['cert'],
   'cli': ['cli'],
   'client_batches': ['client_batches'],
-  'clients': ['clients', 'Entities', 'Protocol', 'OtherClusters'],
+  'clients': ['clients', 'Protocol', 'OtherClusters'],
   'clients_faults': ['clients', 'Faults', 'Workers'],
   'clocks': ['clocks'],
   'compose': ['compose'],

@@ -2,7 +2,7 @@
 """The behaviours that every client package has; clients/README.md says how they are run.
 
 TLS is in test_tls_clients.py, the gaps of watches in test_watch.py, and a command that breaks the machine in
-test_machine.py.
+test_machine.py. The protocol of entities is tested here with fake nodes, and in extensions/entities with real ones.
 """
 
 import contextlib
@@ -26,26 +26,11 @@ from harness.cluster import STEADY, Cluster
 from harness.waiting import until
 from test_machine import build
 
+COUNTERS = settings.SOURCE / "tests/system/counters.c"
 DEAD = "127.0.0.1:1"
-HIGH, LOW = 2**64 - 1, -(2**63)
+HIGH = 2**64 - 1
 BEYOND_A_CONNECTION = 1100  # a connection carries 1,024 calls, and a session's window has as many commands
-PENDING_REPLIES = settings.by_length(40, 40, BEYOND_A_CONNECTION)
 ROUNDS = settings.by_length(1, 1, 10)
-ODD_KEYS = [
-    "a b",
-    "{x}",
-    "100%",
-    "%41",
-    "ü/ß/",
-    "日本語",
-    "😀",
-    "line\nbreak",
-    "line\u2028break",
-    '"\\',
-    "\x7f",
-    "?#&+",
-    "é" * 90,
-]
 numbers = itertools.count()
 
 
@@ -62,7 +47,6 @@ class ClientsCase(Case):
         self.clients = [driver.open(endpoints) for driver in self.drivers]
         for client in self.clients:
             client.own = f"{client.driver.language}{next(numbers)}"  # for its keys and its queue
-            client.box = f"box/{client.own}"
             self.addCleanup(client.close)
 
     @contextlib.contextmanager
@@ -78,13 +62,15 @@ class ClientsCase(Case):
 class SharedCluster(ClientsCase):
     """The tests of a class share three nodes."""
 
+    source = COUNTERS
+
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
         settings.TEMPORARY.mkdir(parents=True, exist_ok=True)
         directory = pathlib.Path(tempfile.mkdtemp(prefix=f"{cls.__name__}-", dir=settings.TEMPORARY))
         cls.addClassCleanup(shutil.rmtree, directory, ignore_errors=True)
-        machine = build(settings.SOURCE / "tests/system/clients/machine.c", directory / "boxes.so")
+        machine = build(cls.source, directory / "machine.so")
         cls.nodes = Cluster(directory, machine=machine, sections={"limits": {"command": "1KiB"}})
         cls.nodes.machine_may_fail = False
         cls.addClassCleanup(cls.nodes.close)
@@ -106,216 +92,15 @@ class SharedCluster(ClientsCase):
         for node in self.nodes.running():
             node.resume()
 
+    def add_through_faults(self, add):
+        """For `yield from` in a behaviour: four threads call add() while leaders die and hang.
 
-class Entities(SharedCluster):
-    @behaviour
-    def test_a_message_gets_its_phase_and_answer_or_a_refusal_with_its_code(self, client):
-        self.assertIsNone(client.show(address=client.box))
-        self.assertEqual(client.ask(address=client.box, message="add"), {"phase": "open", "answer": {"count": 1}})
-        self.assertEqual(
-            client.read(address=client.box, query="times", fields={"factor": 3}),
-            {"phase": "open", "answer": {"count": 3}},
-        )
-        with self.fails("Refused", "no factor", code=7):
-            client.read(address=client.box, query="times")
-        with self.fails("Refused", code=1000):
-            client.ask(address=client.box, message="release")
-        self.assertEqual(client.ask(address=client.box, message="end"), {"phase": "open", "answer": {}})
+        add() returns the new count, which must take each value once. Returns the last count.
+        """
 
-    def test_concurrent_messages_share_calls_and_keep_their_own_replies(self):
-        def shares_calls(client):
-            leader = self.nodes.leader()
-            before = leader.metric("client_calls_total")
-            answers = client.ask_together(address=f"{client.box}/{next(numbers)}", messages=["add"] * 40 + ["release"])
-            self.assertCountEqual(answers, [{"count": count} for count in range(1, 41)] + ["Refused"])
-            return 0 < leader.metric("client_calls_total") - before < 10
-
-        for client in self.clients:
-            self.wait(lambda: shares_calls(client))
-
-    @behaviour
-    def test_no_number_is_rounded_and_no_text_is_changed(self, client):
-        watch = client.open_watch("watch", target=client.box)
-        for fields in (
-            {"high": HIGH, "low": LOW, "text": '"\\ {\n\u2028😀 9007199254740993'},
-            {"high": 2**53 + 1, "low": -1, "text": ""},
-        ):
-            self.assertEqual(client.ask(address=client.box, message="set", fields=fields)["answer"], fields)
-            for entity in (client.show(address=client.box), watch.next()):
-                self.assertEqual(entity["record"], {**fields, "count": 0, "reply": 0})
-
-    @behaviour
-    def test_bools_doubles_structs_and_lists_arrive_as_they_were_sent(self, client):
-        address, empty = f"pallet/{client.own}", {"serial": 0, "kg": 0, "is_fragile": False}
-        full = {
-            "__proto__": {"serial": LOW, "kg": 0.1 + 0.2, "is_fragile": True},
-            "numbers": [0, 2**53 - 1, 2**53 + 1, HIGH],
-            "weights": [-2.5, 3.0, 5e-324, 1e-7, 1234567890123456.5, 1.7976931348623157e308],
-            "labels": ["", '{"":"9007199254740993"}', "a,b\\", "no UTF-8: \udc80"],
-            "parts": [empty, {**empty, "serial": -(2**53) - 1}],
-        }
-        bare = {"__proto__": empty, "numbers": [], "weights": [], "labels": [], "parts": []}
-        watch = client.open_watch("watch", target=address)
-        for fields, expected in ((full, full), ({}, bare)):
-            answer = client.ask(address=address, message="pallet", fields=fields)["answer"]
-            for record in (answer, client.show(address=address)["record"], watch.next()["record"]):
-                self.assertEqual(record, expected)
-                self.assertIs(record["__proto__"]["is_fragile"], expected is full)
-        with self.fails("Refused", r"parts\[0\]\.serial", code=1001):
-            client.ask(address=address, message="pallet", fields={"parts": [{"serial": 0.5}]})
-
-    @behaviour
-    def test_a_key_is_any_text(self, client):
-        addresses = [f"{client.box}/{key}" for key in ODD_KEYS]
-        for address in addresses:
-            watch = client.open_watch("watch", target=address)
-            self.assertEqual(client.ask(address=address, message="add")["answer"], {"count": 1})
-            self.assertEqual([client.show(address=address)["address"], watch.next()["address"]], [address] * 2)
-        self.assertCountEqual([entity["address"] for entity in client.list(type=f"{client.box}/")], addresses)
-        self.assertEqual([entity["address"] for entity in client.list(type=f"{client.box}/a ")], addresses[:1])
-
-    @behaviour
-    def test_no_argument_becomes_another_command(self, client):
-        for address, message in (
-            (".take", "payments"),
-            ("box", "add"),
-            ("box/", "add"),
-            (client.box, "add {}"),
-            (client.box, ""),
-            (f"{client.box}\0", "add"),
-            (f"{client.box}\ud800", "add"),
-            (client.box + "x" * 200, "add"),
-        ):
-            with self.assertRaisesRegex(Failure, "^Invalid|^Refused") as caught:
-                client.ask(address=address, message=message)
-            self.assertIn(caught.exception.code, (None, 1001))
-        with self.fails("Invalid", "over the limit"):
-            client.ask(address=client.box, message="set", fields={"text": "x" * 2000})
-        with self.fails("Invalid"):
-            client.propose(command=f"{client.box}\ud800 add")
-        with self.fails("Refused", "[a-z]", code=1017):
-            client.propose(command=f"{client.box} add")
-        self.assertEqual(client.list(type=client.box), [])
-
-    @behaviour
-    def test_calls_with_one_idempotency_key_are_applied_once(self, client):
-        other = client.driver.open(self.nodes.endpoints())
-        for caller in (client, other):
-            self.assertEqual(
-                caller.ask(address=client.box, message="add", idempotency_key=client.own)["answer"], {"count": 1}
-            )
-        other.close()
-        with self.fails("Refused", code=1012):
-            client.ask(address=client.box, message="end", idempotency_key=client.own)
-
-    @behaviour
-    def test_a_list_goes_through_all_pages_in_the_order_of_an_index(self, client):
-        def listed(**options):
-            return [entity["record"]["high"] for entity in client.list(page_size=4, **options)]
-
-        last = HIGH - 100 * self.drivers.index(client.driver)
-        values = list(range(last - 25, last))
-        results(
-            [
-                client.start("ask", address=f"{kind}/{client.own}/{value}", message="set", fields={"high": value})
-                for kind in ("box", "crate")
-                for value in values
-            ]
-        )
-        self.assertCountEqual(listed(type=f"{client.box}/"), values)
-        self.assertEqual(listed(type=f"crate/{client.own}/", by="key", limit=9), values[:9])
-        self.assertEqual(
-            listed(type="crate", by="high", reverse=True, **{"from": values[2], "to": values[20]}), values[19:1:-1]
-        )
-        self.assertEqual(listed(type="crate", by="high", equal=values[7]), values[7:8])
-
-    @behaviour
-    def test_a_watch_of_an_entity_begins_with_its_state_and_misses_no_change(self, client):
-        client.ask(address=client.box, message="add")
-        adding = [client.start("ask", address=client.box, message="add") for _ in range(50)]
-        watch = client.open_watch("watch", target=client.box)
-        results(adding)
-        client.ask(address=f"{client.box}0", message="add")
-        client.ask(address=client.box, message="end")
-        counts = [
-            entity["record"]["count"]
-            for entity in itertools.takewhile(lambda entity: not entity["ended"], iter(watch.next, None))
-        ]
-        self.assertEqual(counts, list(range(counts[0], 52)))
-        waiting = watch.start("next")
-        watch.unwatch()
-        self.assertIsNone(waiting.result(SECONDS))
-
-    @behaviour
-    def test_the_bookmark_of_a_watch_is_after_the_state_that_it_has_shown(self, client):
-        client.ask(address=client.box, message="add")
-        for _ in range(5):
-            adding = [client.start("ask", address=client.box, message="add") for _ in range(10)]
-            first = client.driver.new("watch")
-            adding.append(client.start("watch", name=first.name, target=client.box))
-            results(adding + [client.start("ask", address=client.box, message="add") for _ in range(10)])
-            shown = first.next()["record"]["count"]
-            client.ask(address=client.box, message="add")
-            self.assertEqual(
-                client.open_watch("watch", target=client.box, resume=first.name).next()["record"]["count"], shown + 1
-            )
-
-    @behaviour
-    def test_a_watch_of_an_unknown_type_does_not_begin(self, client):
-        for target in ("boxes", "boxes/1"):
-            with self.assertRaisesRegex(Failure, "^(Invalid|Refused): .*there is no type boxes"):
-                client.open_watch("watch", target=target)
-
-    @behaviour
-    def test_a_deferred_reply_may_be_a_refusal_or_never_come(self, client):
-        for message, fields, code in (("release", {"code": 9}, 9), ("end", {}, 1011)):
-            held = client.start("ask", address=client.box, message="hold")
-            self.wait(lambda: client.list(type=client.box, phase="held"))
-            client.ask(address=client.box, message=message, fields=fields)
-            with self.fails("Refused", code=code):
-                held.result(SECONDS)
-        with self.fails("OutcomeUnknown"):
-            client.ask(address=client.box, message="hold", fields={"timeout_ms": 1})
-
-    @behaviour
-    def test_an_entity_is_shown_at_each_level_of_consistency(self, client):
-        client.ask(address=client.box, message="add")
-        for consistency in ("linearizable", "follower", "bounded-stale", "local"):
-            self.assertEqual(
-                self.wait(lambda: client.show(address=client.box, consistency=consistency))["record"]["count"], 1
-            )
-            with self.fails("Refused", "there is no type boxes", code=1014):
-                client.show(address="boxes/1", consistency=consistency)
-
-    @behaviour
-    def test_closing_ends_calls_and_watches(self, client):
-        held, waiting = (
-            client.start("ask", address=client.box, message="hold"),
-            client.open_watch("watch", target="crate/none").start("next"),
-        )
-        self.wait(lambda: client.show(address=client.box))
-        client.close()
-        with self.fails("OutcomeUnknown"):
-            held.result(SECONDS)
-        self.assertIsNone(waiting.result(SECONDS))
-        with self.fails("Invalid", "closed"):
-            client.ask(address=client.box, message="add")
-
-    @behaviour
-    def test_the_next_endpoint_serves_although_it_is_a_follower(self, client):
-        other = client.driver.open(
-            [DEAD, *(node.client_endpoint for node in self.nodes.followers(self.nodes.leader()))]
-        )
-        self.assertEqual(other.ask(address=client.box, message="add")["answer"], {"count": 1})
-        other.close()
-
-
-class Faults(SharedCluster):
-    @behaviour
-    def test_each_command_and_each_event_comes_once_although_leaders_die_and_hang(self, client):  # E10, W1
-        def add():
+        def keep_adding():
             while not is_stopped.is_set():
-                counts.append(client.ask(address=client.box, message="add")["answer"]["count"])
+                counts.append(add())
 
         def go_on():
             goal = len(counts) + 20
@@ -323,10 +108,7 @@ class Faults(SharedCluster):
 
         counts, is_stopped, pool = [], threading.Event(), futures.ThreadPoolExecutor(4)
         self.addCleanup(is_stopped.set)
-        yield lambda: self.nodes.hand_over(self.nodes.nodes[0])  # a watch begins at the first node, which must die
-        client.ask(address=client.box, message="set")
-        watch = client.open_watch("watch", target=client.box)
-        adders = [pool.submit(add) for _ in range(4)]
+        adders = [pool.submit(keep_adding) for _ in range(4)]
         for _ in range(ROUNDS):
             for fault in (
                 self.kill_leader,
@@ -336,50 +118,67 @@ class Faults(SharedCluster):
             ):
                 go_on()
                 yield fault
+
         is_stopped.set()
         results(adders)
         self.assertEqual(sorted(counts), list(range(1, len(counts) + 1)))
-        self.assertEqual(
-            [watch.next()["record"]["count"] for _ in range(len(counts) + 1)], list(range(len(counts) + 1))
-        )
+        return len(counts)
+
+    def make_first_node_lead(self):
+        """A watch begins at the first node, so it has to move when that leader dies."""
+        self.nodes.hand_over(self.nodes.nodes[0])
+
+
+class Faults(SharedCluster):
+    def add(self, client, name, **options):
+        return int(client.propose(command=f"add {name}", **options)["reply"])
 
     @behaviour
-    def test_pending_replies_outlive_the_leader_and_hold_up_no_command(self, client):
-        addresses = [f"{client.box}/{number}" for number in range(PENDING_REPLIES)]
-        seconds = settings.HANG_SECONDS  # these calls last through all the waits below
-        held = [client.start("ask", address=address, message="hold", timeout=seconds) for address in addresses]
-        until(lambda: len(client.list(type=f"{client.box}/")) == len(addresses), SECONDS, "all are held", pause=0.3)
-        self.assertEqual(client.ask(address=client.box, message="add")["answer"], {"count": 1})
-        yield self.kill_leader
-        self.assertFalse(any(future.done() for future in held))
-        results([client.start("ask", address=address, message="release") for address in addresses])
-        self.assertEqual(results(held), [{"phase": "open", "answer": {"count": 1}}] * len(addresses))
+    def test_the_next_endpoint_serves_although_it_is_a_follower(self, client):
+        other = client.driver.open(
+            [DEAD, *(node.client_endpoint for node in self.nodes.followers(self.nodes.leader()))]
+        )
+        self.assertEqual(self.add(other, client.own), 1)
+        other.close()
+
+    @behaviour
+    def test_commands_with_one_idempotency_key_are_applied_once(self, client):
+        other = client.driver.open(self.nodes.endpoints())
+        for caller in (client, other):
+            self.assertEqual(self.add(caller, client.own, idempotency_key=client.own), 1)
+        other.close()
+
+        with self.fails("Invalid", "used for another request"):
+            self.add(client, "another", idempotency_key=client.own)
+
+    @behaviour
+    def test_each_command_and_each_event_comes_once_although_leaders_die_and_hang(self, client):  # E10, W1
+        yield self.make_first_node_lead
+        watch = client.open_watch("watch_events", prefix=client.own, exact=True)
+        last = yield from self.add_through_faults(lambda: self.add(client, client.own))
+        self.assertEqual([int(watch.next()["data"]) for _ in range(last)], list(range(1, last + 1)))
 
     @behaviour
     def test_a_command_is_unknown_if_it_was_sent_and_else_unavailable(self, client):
         def was_sent():  # on a slow host the time may be over before that
             with self.assertRaisesRegex(Failure, "^OutcomeUnknown|^Unavailable") as caught:
-                client.ask(address=client.box, message="add", timeout=0.3)
+                self.add(client, client.own, timeout=0.3)
             return caught.exception.kind == "OutcomeUnknown"
 
         nowhere = client.driver.open([DEAD], timeout=0.2)
         with self.fails("Unavailable"):
-            nowhere.ask(address=client.box, message="add", idempotency_key="a")
+            self.add(nowhere, client.own, idempotency_key="a")
         nowhere.close()
-        client.ask(address=client.box, message="add")
+        self.add(client, client.own)
         yield lambda: self.pause(*self.nodes.nodes)
         self.wait(was_sent)
         with self.fails("Unavailable"):
-            client.show(address=client.box, timeout=0.1)
+            client.query(query=f"count {client.own}", timeout=0.1)
         yield self.resume
-        self.assertIn(client.ask(address=client.box, message="add")["answer"]["count"], (2, 3))
+        self.assertIn(self.add(client, client.own), (2, 3))
 
 
-class Workers(SharedCluster):
-    def order(self, client, *keys):
-        for key in keys:
-            client.ask(address=f"{client.box}/{key}", message="order", fields={"queue": client.own})
-
+class WorkersCase(SharedCluster):
     def work(self, client, **options):
         worker = client.open_worker(client.own, **options)
         self.addCleanup(lambda: (worker.stop(grace=0), worker.ended.result(SECONDS)))
@@ -393,6 +192,38 @@ class Workers(SharedCluster):
 
     def jobs(self, client):
         return self.call("jobs", "ListJobs", jobs_pb2.ListJobsRequest(queue=client.own)).jobs
+
+    def dead_letters(self):
+        return self.call("state", "ListDeadLetters", entities_pb2.PageRequest()).dead_letters
+
+    def check_that_handlers_fail(self, client, values):
+        """The client's queue has a job for each of these values, which its handler returns."""
+        worker = self.work(client, concurrency=len(values))
+        for job, value in [(worker.next_job(), value) for value in values]:
+            worker.finish(job=job["id"], answer=value)
+        self.wait(
+            lambda: (
+                sum("a handler returns " in job.why for job in self.jobs(client)) == len(values)
+                or self.queue(client).jobs < len(values)
+            )
+        )
+        self.assertEqual(self.queue(client).jobs, len(values))
+
+    def answer_all_jobs(self, client, answers):
+        worker = self.work(client)
+        for answer in answers:
+            worker.finish(job=worker.next_job()["id"], answer=answer)
+        self.wait(lambda: self.queue(client).jobs == 0)
+
+
+class Workers(WorkersCase):
+    def order(self, client, *keys):
+        for key in keys:
+            client.propose(command=f"order {client.own} {client.own}/{key}")
+
+    def count(self, client, job, **options):
+        """The number of the job's answers that the state machine has taken."""
+        return int(client.query(query=f"count {job['data']}", **options)["reply"])
 
     def take_away(self, method, request):
         """End a lease in the worker's name.
@@ -417,19 +248,19 @@ class Workers(SharedCluster):
             {
                 "id": slow["id"],
                 "attempt": 1,
-                "address": f"{client.box}/slow ü",
-                "message": "times",
-                "fields": {"factor": HIGH},
-                "data": "",
+                "address": "",
+                "message": "",
+                "fields": {},
+                "data": f"{client.own}/slow ü",
             },
         )
         for waiting in (3, 2, 1, 0):
             job = worker.next_job()
             self.assertEqual(self.queue(client).waiting, waiting)
             worker.finish(job=job["id"])
-        worker.finish(job=slow["id"], answer=["set", {"high": HIGH}])
+        worker.finish(job=slow["id"], answer="done ü")
         self.wait(lambda: self.queue(client).jobs == 0)
-        self.assertEqual(client.show(address=slow["address"])["record"]["high"], HIGH)
+        self.assertEqual(client.query(query=f"answer {slow['data']}")["reply"], "done ü")
 
     @behaviour
     def test_a_lease_is_renewed_and_the_handler_learns_of_its_loss(self, client):
@@ -457,7 +288,7 @@ class Workers(SharedCluster):
         self.assertEqual(len(again(two_renewals)), 2)  # a node ends its watches if an election takes long
         self.take_away("Finish", jobs_pb2.FinishRequest(id=job["id"]))
         worker.lost(job=job["id"])
-        worker.finish(job=job["id"], answer=["add", {}])
+        worker.finish(job=job["id"], answer="done")
 
     @behaviour
     def test_a_handler_that_gives_up_after_the_loss_does_not_end_its_job(self, client):
@@ -480,18 +311,9 @@ class Workers(SharedCluster):
 
     @behaviour
     def test_a_handler_that_returns_no_answer_but_another_value_has_failed(self, client):
-        values = ["add", {"high": 1}, False]
+        values = [["add", {}], {"high": 1}, False]
         self.order(client, *range(len(values)))
-        worker = self.work(client, concurrency=len(values))
-        for job, value in [(worker.next_job(), value) for value in values]:
-            worker.finish(job=job["id"], answer=value)
-        self.wait(
-            lambda: (
-                sum("a handler returns " in job.why for job in self.jobs(client)) == len(values)
-                or self.queue(client).jobs < len(values)
-            )
-        )
-        self.assertEqual(self.queue(client).jobs, len(values))
+        self.check_that_handlers_fail(client, values)
 
     @behaviour
     def test_a_job_that_comes_again_while_it_runs_is_not_begun_twice(self, client):
@@ -505,23 +327,14 @@ class Workers(SharedCluster):
             )
         )
         self.order(client, 2)
-        self.assertEqual(worker.next_job()["address"], f"{client.box}/2")
+        self.assertEqual(worker.next_job()["data"], f"{client.own}/2")
 
     @behaviour
     def test_finished_work_is_not_repeated_for_an_answer_that_cannot_be_taken(self, client):  # BG2
-        answers = [
-            ["set", {"unknown": 3}],
-            ["no name", {}],
-            ["set", {"text": "x" * 2000}],
-            ["set", {"text": "x" * 200000}],
-        ]
+        answers = ["reject", "no Unicode: \ud800", "x" * 2000, "x" * 200000]
         self.order(client, *range(len(answers)))
-        worker = self.work(client)
-        for answer in answers:
-            worker.finish(job=worker.next_job()["id"], answer=answer)
-        self.wait(lambda: self.queue(client).jobs == 0)
-        kept = self.call("state", "ListDeadLetters", entities_pb2.PageRequest()).dead_letters
-        self.assertEqual(sum(letter.message.to.startswith(f"{client.box}/") for letter in kept), len(answers))
+        self.answer_all_jobs(client, answers)
+        self.assertEqual(sum(letter.message.queue == client.own for letter in self.dead_letters()), len(answers))
 
     @behaviour
     def test_stop_and_sigterm_let_jobs_finish_and_no_more_are_taken(self, client):
@@ -530,9 +343,9 @@ class Workers(SharedCluster):
             worker = self.work(client)
             job = worker.next_job()
             stop()
-            worker.finish(job=job["id"], answer=["add", {}])
+            worker.finish(job=job["id"], answer="done")
             worker.ended.result(SECONDS)
-            self.assertEqual(client.show(address=job["address"])["record"]["count"], 1)
+            self.assertEqual(self.count(client, job), 1)
             self.assertEqual(
                 [(listed.state, listed.job.attempt) for listed in self.jobs(client)],
                 [(jobs_pb2.JOB_STATE_WAITING, 0)] * waiting,
@@ -559,13 +372,13 @@ class Workers(SharedCluster):
         worker = self.work(hasty, lease=5)
         job = worker.next_job()
         yield lambda: [node.kill() for node in self.nodes.nodes]
-        worker.finish(job=job["id"], answer=["add", {}])
+        worker.finish(job=job["id"], answer="done")
         with self.fails("Unavailable"):  # by now the worker's first call has failed, too
-            client.show(address=client.box, timeout=1.2)
+            self.count(client, job, timeout=1.2)
         yield self.nodes.start
-        self.wait(lambda: client.show(address=job["address"])["record"]["count"] == 1)
+        self.wait(lambda: self.count(client, job) == 1)
         self.order(client, 2)
-        self.assertEqual(worker.next_job()["address"], f"{client.box}/2")
+        self.assertEqual(worker.next_job()["data"], f"{client.own}/2")
 
 
 class OtherClusters(ClientsCase):
@@ -910,6 +723,25 @@ class Protocol(WithFakes):
         self.assertEqual(client.propose(command="a")["position"], HIGH)
         self.assertTrue(client.fake.is_kept.wait(SECONDS))
         self.wait(closes_its_session)
+
+    @behaviour
+    def test_closing_ends_commands_and_watches(self, client):
+        def hang(request, context):
+            has_arrived.set()
+            is_let_go.wait(SECONDS)
+
+        has_arrived, is_let_go, client.fake._serve = threading.Event(), threading.Event(), hang
+        self.addCleanup(is_let_go.set)
+        waiting = client.open_watch("watch_events", prefix="a").start("next")
+        sent = client.start("propose", command="a")
+        self.assertTrue(has_arrived.wait(SECONDS))
+
+        client.close()
+        with self.fails("OutcomeUnknown"):
+            sent.result(SECONDS)
+        self.assertIsNone(waiting.result(SECONDS))
+        with self.fails("Invalid", "closed"):
+            client.propose(command="a")
 
     @behaviour
     def test_only_a_command_that_was_surely_not_applied_moves_to_a_new_session(self, client):

@@ -6,7 +6,6 @@ import os
 
 from harness import process, settings
 from harness.case import Case, main
-from test_machine import build
 
 COMMANDS = str(settings.by_length(20000, 20000, 1600000))
 
@@ -107,30 +106,6 @@ class Bench(Case):
             self.assertEqual(code, 0, err)
             report = json.loads(out)
             self.assertLessEqual(report["commands"], 100 * report["seconds"] + 3)  # the first request is due at once
-
-    def test_a_machine_of_entities_takes_commands_with_random_digits(self):
-        machine = build(settings.SOURCE / "extensions/entities/tests/system/runners.c", f"{self.directory}/runners.so")
-        for mode in ([], ["--stream"]):  # the address has 35 bytes, which is also the code of #
-            code, out, err = run(
-                "bench",
-                *mode,
-                "--machine",
-                machine,
-                "--command",
-                f'runner/{"1" * 26}## pass {{"to":1#}}',
-                "--local",
-                "1",
-                "--duration",
-                "100ms",
-                "--warmup",
-                "0s",
-                "--dir",
-                self.directory,
-                "-o",
-                "json",
-            )
-            self.assertEqual(code, 0, err)
-            self.assertEqual(json.loads(out)["errors"], {"refused": 0, "not_appended": 0, "unknown": 0})
 
     def test_memory_is_no_disk(self):
         code, _, err = run("bench", "--dir", "/dev/shm")

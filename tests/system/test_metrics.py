@@ -10,11 +10,13 @@ import signal
 import time
 
 from harness import process, settings
-from harness.api import pb, shards_pb2
 from harness.case import Case, main
 from harness.cluster import until
 from harness.prometheus import DIST, Prometheus, promtool
-from test_entities import pumps
+from test_clients import COUNTERS
+from test_machine import build
+
+ENTITY_METRIC = re.compile("lockstep_(app|shard)_")
 
 
 def metrics(node):
@@ -106,7 +108,11 @@ class Rules(Case):
         promtool("test", "rules", pathlib.Path(__file__).with_name("alerts.test.yml"))
 
 
-class Scraped(Case):
+class ScrapedCase(Case):
+    def scrape(self, cluster):
+        self.prometheus = Prometheus(cluster, "1s")
+        self.addCleanup(self.prometheus.close)
+
     def check_names(self, expression):
         """Prometheus answers a misspelt name with an empty result, as it answers a quiet alert.
 
@@ -128,56 +134,52 @@ class Scraped(Case):
         self.assertLessEqual(set(re.findall(r"\w+", " ".join(re.findall(grouping, expression)))), known, expression)
         return known
 
-    def check_rules(self):
+    def check_rules(self, of_entities):
+        """Check either the rules that need the metrics of entities, or all others."""
+
         def evaluated():
             rules = self.prometheus.get("rules")["groups"][0]["rules"]
             return all(rule["health"] != "unknown" for rule in rules) and rules
 
-        for rule in until(evaluated, settings.timeout(30), "every rule is evaluated"):
+        rules = until(evaluated, settings.timeout(30), "every rule is evaluated")
+        chosen = [rule for rule in rules if bool(ENTITY_METRIC.search(rule["query"])) == of_entities]
+        self.assertTrue(chosen)
+        for rule in chosen:
             self.assertEqual(rule["health"], "ok", rule)
             shown = set(re.findall(r"\$labels\.(\w+)", str(rule.get("annotations"))))
             self.assertLessEqual(shown, self.check_names(rule["query"]), rule["name"])
 
-    def check_dashboard(self):
+    def check_dashboard(self, of_entities):
+        """Check either the queries that need the metrics of entities, or all others."""
         dashboard = json.loads((DIST / "grafana.json").read_text())
         metric, label = re.fullmatch(
             r"label_values\((\w+), (\w+)\)", dashboard["templating"]["list"][1]["query"]
         ).groups()
         job = self.prometheus.wait(metric)[0][label]
         panels = [panel for top in dashboard["panels"] for panel in (top, *top.get("panels", []))]
-        self.assertNotRegex(
-            str([panel for panel in dashboard["panels"] if not panel.get("collapsed")]), "lockstep_(app|shard)_"
-        )
-        for target in (target for panel in panels for target in panel.get("targets", [])):
+        self.assertNotRegex(str([panel for panel in dashboard["panels"] if not panel.get("collapsed")]), ENTITY_METRIC)
+
+        targets = [target for panel in panels for target in panel.get("targets", [])]
+        chosen = [target for target in targets if bool(ENTITY_METRIC.search(target["expr"])) == of_entities]
+        self.assertTrue(chosen)
+        for target in chosen:
             expression = target["expr"].replace("$job", job).replace("$__rate_interval", "5m")
             self.check_names(expression)
             shown = set(re.findall(r"\{\{(\w+)\}\}", target["legendFormat"]))
             self.assertLessEqual(shown, set(self.prometheus.wait(expression)[0]) - {"instance"}, expression)
 
+
+class Scraped(ScrapedCase):
     def test_every_expression_works_and_alerts_follow_a_real_cluster(self):
-        cluster = self.cluster(tls=True, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}})
+        machine = build(COUNTERS, f"{self.directory}/counters.so")
+        cluster = self.cluster(tls=True, machine=machine, sections={"runner": {"stuck_after": "1s"}})
         cluster.grant("prometheus", ["monitor"])
         cluster.authority.node("n2", "--valid", "11m")  # less than a sixth, since the certificate began an hour ago
-        cluster.grant("relay", ["read", "write", "shard"])
-        self.prometheus = Prometheus(cluster.start(), "1s")
-        self.addCleanup(self.prometheus.close)
+        self.scrape(cluster.start())
         leader = cluster.settled()
-        cluster_id = leader.status_now().cluster_id  # the only shard of its application, so that it has all metrics
-        shard = {
-            "number": 1,
-            "status": "SHARD_STATUS_ACTIVE",
-            "version": 1,
-            "cluster_id": cluster_id,
-            "endpoints": ",".join(cluster.endpoints()),
-        }
-        join = shards_pb2.JoinRequest(
-            map={"self": 1, "application": cluster_id, "shards": [shard], "ranges": [{"count": 1024, "shard": 1}]}
-        )
-        joined = leader.write(join.SerializeToString(), kind=pb.KIND_JOIN)
-        self.assertEqual(joined.code, 0, joined.reply)
         self.prometheus.wait("count(lockstep_nodes_may_fail == 1) == 3")
-        leader.ask("pump/repairs", "service")
-        leader.show("pump/repairs")
+        leader.write(b"order repairs pump")
+        leader.read(b"count pump")
         self.prometheus.wait('ALERTS{alertname="LockstepProblem", subject="cluster", code="jobs_stuck"}')
         promtool("check", "metrics", stdin=leader.get("/metrics")[1])
         self.prometheus.wait(
@@ -193,7 +195,7 @@ class Scraped(Case):
             'lockstep_problem{code!~"ful"}',
         ):
             self.assertRaises(AssertionError, self.check_names, misspelt)
-        self.check_dashboard()
+        self.check_dashboard(of_entities=False)
 
         leader.terminate()
         self.prometheus.wait(
@@ -204,7 +206,7 @@ class Scraped(Case):
         cluster.leader().kill()
         self.prometheus.wait('ALERTS{alertname="LockstepUnavailable", job="lockstep"}')
         self.prometheus.wait('ALERTS{alertname="LockstepBadProblem", code="no_leader", severity="critical"}')
-        self.check_rules()
+        self.check_rules(of_entities=False)
 
 
 if __name__ == "__main__":

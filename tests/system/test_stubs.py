@@ -25,11 +25,6 @@ bank.Deposit({ name: 'node', cents: -1 }, (error) => {
   });
 });
 """
-# The copies of the channel configuration that keep other examples self-contained.
-CHANNEL_COPIES = {
-    "../extensions/entities/examples/go/channel.go": "service/channel.go",
-    "orderbook/channel.hpp": "service/channel.hpp",
-}
 EXAMPLES = settings.SOURCE / "examples"
 
 
@@ -130,8 +125,10 @@ class Bank(Case):
 
 class Channels(Case):
     def test_every_example_has_the_channel_configuration_that_the_failover_test_uses(self):
-        for copy, original in CHANNEL_COPIES.items():
-            self.assertEqual((EXAMPLES / copy).read_text(), (EXAMPLES / original).read_text(), copy)
+        # The copy keeps its example self-contained.
+        self.assertEqual(
+            (EXAMPLES / "orderbook/channel.hpp").read_text(), (EXAMPLES / "service/channel.hpp").read_text()
+        )
 
         def settings_in(file):
             """The lines of the service config, and the options."""

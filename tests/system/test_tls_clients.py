@@ -18,9 +18,8 @@ from harness.case import Case, full_length_only, main, say
 from harness.clients import Failure, open_clients
 from harness.tls import Authority
 from harness.waiting import until
+from test_clients import COUNTERS
 from test_machine import build
-
-EXAMPLES = settings.SOURCE / "extensions/entities/examples"
 
 DEAD = "127.0.0.1:1"
 FOR_EVER_S = 3600  # a client that retried until this deadline would hang its test
@@ -225,24 +224,23 @@ class Renewal(ClientCase):
 
 class Commands(ClientCase):
     def test_read_and_write_suffice_for_all_work_and_a_denial_ends_a_worker(self):
-        cluster = self.cluster(
-            tls=True, machine=build(EXAMPLES / "shop" / "order.c", pathlib.Path(self.directory, "order.so"))
-        )
+        cluster = self.cluster(tls=True, machine=build(COUNTERS, f"{self.directory}/counters.so"))
         app, reader = cluster.grant("app", ["read", "write"]), cluster.grant("reader", ["read"])
         leader, to = cluster.start().settled(), ",".join(cluster.endpoints())
-        self.succeed(app, to, "ask", "order/1", "place", "customer=7", "cents=1")
+        for command in ("add order/1", "order payments order/1"):
+            self.succeed(app, to, "propose", command)
         watch = self.spawn(
             [settings.PROGRAM, "watch", "order/", "--from", "1", *LONG_TIMEOUT, "--to", leader.client_endpoint], reader
         )
         self.assertIn("order/1", watch.stdout.readline())
         reader.key.write_bytes(app.key.read_bytes())  # half replaced: the watch must keep its previous files
         leader.kill()
-        self.succeed(app, to, "propose", "-", stdin=b'order/2 place {"customer":7,"cents":2}\n')
+        self.succeed(app, to, "propose", "-", stdin=b"add order/2\norder payments order/2\n")
         self.assertTrue(
             any("order/2" in line for line in watch.stdout), "the watch goes on at a member that it has learnt"
         )
         cluster.authority.client("reader", "--new-key")
-        work = ["work", "payments", "--drain", "--exec", "echo charged payment=1"]
+        work = ["work", "payments", "--drain", "--exec", "printf charged"]
         for words in (work, ["propose", "-"], ["status"]):
             code, _, err = lockstep(reader, to, *words, stdin=b"x\n")
             self.assertEqual((code, err.count("lacks the permission")), (5, 1), err)
@@ -252,20 +250,6 @@ class Commands(ClientCase):
         self.assertEqual(self.succeed(app, to, *work).count("-> charged"), 2)
 
     def test_the_permission_for_a_queue_suffices_for_the_workers_of_the_packages(self):
-        cluster = self.cluster(
-            nodes=1, tls=True, machine=build(EXAMPLES / "shop" / "order.c", pathlib.Path(self.directory, "order.so"))
-        )
-        payer = cluster.grant("payer", ["work:payments"])
-        server = cluster.start().settled()
-        for client in open_clients(self, cluster.endpoints(), payer.environment()):
-            order, worker = f"order/{client.driver.language}", client.open_worker("payments")
-            server.ask(order, "place", cents=1)
-            worker.finish(job=worker.next_job()["id"], answer=["charged", {}])
-            worker.stop()
-            worker.ended.result(settings.timeout(60))
-            self.assertEqual(server.show(order).phase, "paid")
-
-    def test_the_workers_of_the_packages_take_and_give_the_bytes_of_a_managed_machine(self):
         cluster = self.cluster(
             nodes=1,
             tls=True,

@@ -1,14 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Watch with real processes: the three clients, `lockstep watch`, and `lockstep tail` over the client port."""
 
-import fcntl
 import itertools
 import json
-import os
 import pathlib
-import re
-import signal
-import subprocess
 import sys
 from concurrent import futures
 
@@ -45,11 +40,6 @@ class WatchCase(Case):
         call = self.leader.client.lockstep.Watch(pb.WatchRequest(prefix=b"unused"), timeout=settings.timeout(30))
         next(call)
         call.cancel()
-
-    def flood(self, **fields):
-        """Commands without events, whose outcomes overwrite a history of 64 KiB."""
-        request = pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"x", **fields)] * 500)
-        list(self.leader.client.lockstep.ProposeStream(iter([request] * 4), timeout=settings.timeout(30)))
 
     def spawn(self, name, command):
         output = pathlib.Path(self.directory) / name
@@ -209,74 +199,6 @@ class Commands(WatchCase):
             f"this is cluster {cluster_id}", self.lockstep("watch", "--from", "2", "--cluster-id", "1" * 16, code=5)
         )
         self.assertIn("only entities have phases", self.lockstep("watch", "a", "--until", "paid", code=5))
-
-    def test_until_waits_for_the_phase_of_one_entity(self):
-        self.begin(settings.SOURCE / "extensions/entities/examples/shop/order.c", events="64KiB", nodes=1)
-        self.leader.ask("order/420", "place", customer=7, cents=1)
-        session = self.leader.client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=settings.timeout(30)).session
-        self.flood(session=session, seq=1)  # the machine sees no repetition, so the position of Show leaves the history
-        popen, output = self.spawn("until", self.command("watch", "order/42", "--until", "paid,cancelled"))
-        self.wait_for("order/42 does not exist yet", output)
-        self.leader.ask("order/420", "cancel")
-        self.leader.ask("order/42", "place", customer=7, cents=1)
-        self.leader.ask("order/42", "cancel")
-        self.assertEqual(popen.wait(settings.timeout(30)), 0)
-        self.assertRegex(output.read_text(), r"^.*waiting\n.* order/42  placed .*\n.* order/42  cancelled .*\n$")
-
-        self.assertEqual(self.records("watch", "order/42", "--until", "cancelled")[0]["entity"]["phase"], "cancelled")
-        self.assertIn("its phases are new placed", self.lockstep("watch", "order/42", "--until", "paid,payed", code=2))
-        timeout = ("--timeout", f"{settings.timeout(3)}s")  # includes the time to connect
-        for popen, output in [
-            self.spawn(words[1], self.command("watch", *words, *timeout))
-            for words in (["order", "--count", "1"], ["order/42", "--until", "paid"])
-        ]:
-            self.assertEqual(popen.wait(settings.timeout(30)), 3, output.read_text())
-
-    def test_until_fails_at_a_signal_even_if_nobody_reads_its_output(self):
-        self.begin(settings.SOURCE / "extensions/entities/examples/shop/order.c", nodes=1)
-        self.leader.ask("order/42", "place", customer=7, cents=1)
-        unread, full = os.pipe()
-        self.addCleanup(os.close, unread)
-        self.addCleanup(os.close, full)
-        os.write(full, bytes(fcntl.fcntl(full, fcntl.F_GETPIPE_SZ)))
-        popen = subprocess.Popen(
-            process.dies_with_us(self.command("watch", "order/42", "--until", "paid")),
-            stdout=full,
-            env=process.clean_environment(),
-        )
-        self.addCleanup(process.end, popen)
-        status = pathlib.Path(f"/proc/{popen.pid}/status")
-        until(
-            lambda: int(re.search(r"SigCgt:\s*(\w+)", status.read_text())[1], 16) >> signal.SIGTERM - 1 & 1,
-            settings.timeout(30),
-            "a handler for SIGTERM",
-        )
-        popen.terminate()
-        self.assertEqual(popen.wait(settings.timeout(30)), 3)
-
-    def test_until_ends_with_its_entity(self):
-        self.begin(settings.SOURCE / "extensions/entities/tests/unit/sandbox/zoo.c", events="64KiB", nodes=1)
-        for last, code, words in (("end", 5, "has ended without becoming asleep"), ("sleep end", 0, "asleep")):
-            self.leader.ask("cat/1", "act")
-            popen, output = self.spawn(words, self.command("watch", "cat/1", "--until", "asleep"))
-            self.wait_for("awake", output)
-            self.leader.ask("cat/1", "act", **{"as": last})
-            self.wait_for(words, output)
-            self.assertEqual(popen.wait(settings.timeout(30)), code)
-
-    def test_until_looks_again_after_a_gap(self):
-        self.begin(settings.SOURCE / "extensions/entities/tests/unit/sandbox/zoo.c", events="64KiB", nodes=1)
-        self.leader.ask("cat/1", "act")
-        popen, output = self.spawn("until", self.command("watch", "cat/1", "--until", "asleep"))
-        self.wait_for("awake", output)
-        popen.send_signal(signal.SIGSTOP)
-        self.leader.kill()  # the node forgets the watcher
-        self.leader.start()
-        self.nodes.settled().ask("cat/1", "act", **{"as": "end"})
-        self.flood()
-        popen.send_signal(signal.SIGCONT)
-        self.assertEqual(popen.wait(settings.timeout(30)), 5)
-        self.assertRegex(output.read_text(), "looking at cat/1 again\n.*its last phase is no longer kept")
 
 
 class OtherHost(WatchCase):

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine.c - the entities of test_clients.py: a box counts, keeps values, defers a reply, and asks for jobs.
+/* boxes.c - the entities of test_entity_clients.py: a box counts, keeps values, defers a reply, and asks for jobs.
  * A pallet has every other kind of field. */
 #include <stdbool.h>
 #include <string.h>

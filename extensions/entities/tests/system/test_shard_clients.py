@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client packages with several shards, of one node each. test_clients.py has the cases that need a node which
-misbehaves."""
+"""The client packages with several shards, of one node each. The core's test_clients.py has the cases that need a node
+which misbehaves."""
 
 import itertools
 import pathlib
@@ -33,7 +33,7 @@ class ShardsCase(ClientsCase):
         cls.addClassCleanup(shutil.rmtree, cls.folder, ignore_errors=True)
         cls.options = {
             "nodes": 1,
-            "machine": build(settings.SOURCE / "tests/system/clients/machine.c", cls.folder / "boxes.so"),
+            "machine": build(settings.SOURCE / "extensions/entities/tests/system/boxes.c", cls.folder / "boxes.so"),
         }
 
     def place(self, shard, kind="box"):

@@ -297,7 +297,7 @@ class Forwarding(Case):
         shards, one, two = two_shards(
             self,
             SecureShards,
-            machine=build(settings.SOURCE / "tests/system/clients/machine.c", f"{self.directory}/boxes.so"),
+            machine=build(settings.SOURCE / "extensions/entities/tests/system/boxes.c", f"{self.directory}/boxes.so"),
         )
         relay = shards[1].authority.client("relay")
         ada, bob, eve = (

@@ -45,7 +45,7 @@ STEADY = {
     "testing": {"heartbeat": "200ms"},
 }  # a leader outlasts a stall of the host
 BOXES, TICKETS = (
-    settings.SOURCE / "tests/system/clients/machine.c",
+    settings.SOURCE / "extensions/entities/tests/system/boxes.c",
     settings.SOURCE / "extensions/entities/examples/tickets/tickets.c",
 )
 # The payment's number is the seat's price, which no other seat has.

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// The visit of test_http_clients.py with java.net.http, which offers an upgrade to HTTP/2 with each request. The stream of events
-// comes by HttpURLConnection.
+// The visit of test_entity_http_clients.py with java.net.http, which offers an upgrade to HTTP/2 with each request.
+// The stream of events comes by HttpURLConnection.
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.BufferedReader;

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// The visit of test_http_clients.py with net/http.
+// The visit of test_entity_http_clients.py with net/http.
 package main
 
 import (

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The visit of test_http_clients.py with fetch(). The stream of events comes by node:http.
+// The visit of test_entity_http_clients.py with fetch(). The stream of events comes by node:http.
 import { once } from 'node:events';
 import http from 'node:http';
 import readline from 'node:readline';

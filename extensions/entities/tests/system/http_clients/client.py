@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The visit of test_http_clients.py with requests. The stream of events comes by urllib."""
+"""The visit of test_entity_http_clients.py with requests. The stream of events comes by urllib."""
 
 import sys
 import urllib.request
