@@ -273,6 +273,7 @@ SOURCES = (".c", ".cc", ".h", ".proto", ".py", ".sh", ".js", ".mjs", ".ts", "mes
 NOT_TEXT = (
     "tests/fuzz/corpus/",
     *(f"extensions/{name}/tests/fuzz/corpus/" for name in EXTENSIONS),
+    "docs/exception.png",
     "docs/page.png",
     "extensions/entities/docs/tickets.png",
 )
