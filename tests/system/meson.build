@@ -36,6 +36,7 @@ system_tests = {
   'builds_kv': ['builds', 'Kv', 'Plugins', 'TooOld'],
   'calls': ['calls'],
   'cert': ['cert'],
+  'change_feed': ['tutorial', 'ChangeFeed'],
   'cli': ['cli'],
   'client_batches': ['client_batches'],
   'clients': ['clients', 'Protocol', 'OtherClusters'],
@@ -133,6 +134,7 @@ system_tests = {
   'tls_clients': ['tls_clients', 'Refusals', 'Renewal', 'Commands'],
   'tls_library': ['tls_clients', 'Library'],
   'toolchain': ['toolchain', 'BuildSystems', 'Libraries', 'Sanitizers'],
+  'tutorial': ['tutorial', 'Tutorial'],
   'verifier': ['verifier'],
   'watch': ['watch', 'LargeAndSkipped'],
   'watch_clients': ['watch', 'Clients', 'Commands', 'OtherHost'],
@@ -143,6 +145,7 @@ smoke_tests = ['kill_3']
 # tests must stay in CI.
 extended_tests = [
   'backups_guide',
+  'change_feed',
   'disk_as_root',
   'example_orderbook',
   'http_clients',
@@ -156,6 +159,7 @@ extended_tests = [
   'replay_guide',
   'service_guide',
   'toolchain',
+  'tutorial',
 ]
 # CI runs these with ASan, at the same length, so it does not repeat them without.
 extended_tests += ['grpc', 'hostile', 'status_output', 'tail_hostile', 'tls_library']

@@ -83,6 +83,7 @@ class Manual(Terminal):
             for pattern in (
                 "README.md",
                 "docs/*.md",
+                "docs/tutorial/*.md",
                 "*/README.md",
                 "server/*/README.md",
                 "tools/*/README.md",

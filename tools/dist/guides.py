@@ -33,8 +33,8 @@ def main():
     directory = pathlib.Path(sys.argv[1])
     paths = [file.name for file in directory.glob("*.md")]
 
-    (directory / "docs").mkdir(parents=True)
-    for file in [*TREE.glob("docs/*.*"), *TREE.glob("extensions/*/docs/*.*")]:
+    (directory / "docs/tutorial").mkdir(parents=True)
+    for file in [*TREE.glob("docs/*.*"), *TREE.glob("docs/tutorial/*.*"), *TREE.glob("extensions/*/docs/*.*")]:
         path = file.relative_to(TREE).as_posix()
         shutil.copyfile(file, directory / installed(path))
         if file.suffix == ".md":
