@@ -12,6 +12,8 @@ from harness.case import main
 from harness.guides import VARYING, VARYING_WITH_UPGRADES, GuideCase, blurred, code_blocks, steps
 from harness.waiting import until
 
+PYTHON_PLUGIN = '--plugin=protoc-gen-grpc="$(command -v grpc_python_plugin)"'
+
 
 class GettingStarted(GuideCase):
     document = "docs/start.md"
@@ -21,8 +23,7 @@ class GettingStarted(GuideCase):
         super().setUp()
         self.checkout = pathlib.Path(self.directory)
         (self.checkout / "build").symlink_to(settings.BUILD)
-        for name in ("examples", "proto"):
-            (self.checkout / name).symlink_to(settings.SOURCE / name)
+        (self.checkout / "examples").symlink_to(settings.SOURCE / "examples")
 
     def source(self, script):
         """Run shell commands, and keep their variables and their working directory."""
@@ -33,11 +34,20 @@ class GettingStarted(GuideCase):
         self.environment = dict(pair.split("=", 1) for pair in out.split("\0") if pair)
         self.directory = self.environment["PWD"]
 
-    def save(self, language, name):
-        """Copy a program out of the guide. It must be the same as the example."""
-        (shown,) = code_blocks(self.document, language)
+    def save(self, name):
+        """Copy the program out of the guide. It must be the same as the example, and as that of the home page."""
+        (shown,) = code_blocks(self.document, "c")
         self.assertIn(shown, (settings.SOURCE / "examples/seats" / name).read_text())
+        self.assertEqual(code_blocks("docs/site/home.md", "c"), [shown])
         pathlib.Path(self.directory, name).write_text(shown)
+
+    def book_with_a_stub(self):
+        protoc = f"protoc -I $TREE/proto/lockstep/v1 lockstep.proto --python_out=. --grpc_out=. {PYTHON_PLUGIN}"
+        book = "PYTHONPATH=. /usr/bin/python3 $TREE/examples/seats/book.py 9F"
+
+        self.follow([(protoc, "")])
+        self.follow([(f"{book} order-1", "code 0: booked")] * 2)
+        self.follow([(f"{book} order-2", "code 1: that seat is taken")])
 
     def status(self):
         return process.run(["lockstep", "status"], environment=self.environment)[1]
@@ -56,12 +66,12 @@ class GettingStarted(GuideCase):
 
     def test_the_guide_leads_to_an_upgraded_cluster_that_has_lost_two_nodes(self):
         headings = re.findall(r"(?m)^## (\d.*)", (settings.SOURCE / self.document).read_text())
-        build, start, call, kill, upgrade = (self.with_own_ports(steps(self.document, title)) for title in headings)
+        build, start, kill, upgrade = (self.with_own_ports(steps(self.document, title)) for title in headings)
         first_port = self.port
 
         self.environment.update(HOME=self.directory, PATH=os.environ["PATH"], no_proxy="*")
         self.source(code_blocks(self.document, "sh")[0])
-        self.save("c", "seats.c")
+        self.save("seats.c")
         self.follow(build)
 
         local, (export, _), *proposals = start
@@ -70,11 +80,9 @@ class GettingStarted(GuideCase):
         self.assertIn(f"export LOCKSTEP_ENDPOINTS={self.environment['LOCKSTEP_ENDPOINTS']}\n", started)
         self.follow(proposals)
 
-        self.save("python", "book.py")
-        self.follow(call)
-
         pids = re.findall(r"pid (\d+)", started)
         self.follow([(f"kill -9 {pids[0]} {pids[1]}", ""), *kill[1:]])
+        self.book_with_a_stub()
 
         self.edit(pathlib.Path(self.directory, "seats.c"))
         self.follow(upgrade)
@@ -123,9 +131,8 @@ class Local(GuideCase):
 class Managed(GuideCase):
     document, varying = "docs/managed-machine.md", VARYING_WITH_UPGRADES
 
-    def check_code(self, source):
-        """Each block of C is a quotation from the source, or can be compiled after it."""
-        own = "".join(block for block in code_blocks(self.document, "c") if block not in source)
+    def test_the_code_of_the_guide_compiles(self):
+        source = "#include <lockstep/state.h>\n" + "".join(code_blocks(self.document, "c"))
         code, _, errors = process.run(
             [
                 "cc",
@@ -140,25 +147,15 @@ class Managed(GuideCase):
                 "c",
                 "-",
             ],
-            stdin=(source + own).encode(),
+            stdin=source.encode(),
         )
         self.assertEqual(code, 0, errors)
-
-    def test_the_guide_shows_what_a_managed_machine_does(self):
-        guide, seats = steps(self.document), pathlib.Path(self.directory, "seats.c")
-        edited = next(i for i, (command, _) in enumerate(guide) if "seats-2.so" in command)
-        self.follow(guide[:1])
-        self.check_code(seats.read_text())
-        self.follow(guide[1:edited])
-        self.edit(seats)
-        self.follow(guide[edited:])
-        self.stop_local()
 
     def test_the_guide_shows_what_timers_and_jobs_do(self):
         self.follow(steps("docs/timers-and-jobs.md"))
         self.stop_local()
         for quoted in code_blocks("docs/timers-and-jobs.md", "c"):
-            self.assertIn(quoted, pathlib.Path(self.directory, "billing.c").read_text())
+            self.assertIn(quoted, (settings.SOURCE / "examples/billing/billing.c").read_text())
 
 
 class Data(GuideCase):
@@ -276,11 +273,6 @@ class Service(GuideCase):
     document, varying = "docs/service.md", re.compile(r"\([0-9a-f]{12}\)|index=\d+")
     left_out = ("grpcurl",)
 
-    def exit_code(self, shown, out):
-        return (
-            64 + 3 if "Code: InvalidArgument" in shown else super().exit_code(shown, out)
-        )  # grpcurl adds 64 to the status
-
     def test_the_guide_shows_what_a_service_does(self):
         guide = self.with_own_ports(step for step in steps(self.document) if not step[0].startswith(self.left_out))
         stream = next(i for i, (command, _) in enumerate(guide) if "/Follow" in command)
@@ -293,24 +285,24 @@ class Service(GuideCase):
         self.follow(guide[stream + 1 : stream + 2])
         until(lambda: output.read_text() == shown, settings.timeout(30), output.read_text)
         self.follow(guide[stream + 2 :])
-        curl.wait(settings.timeout(30))
-        self.assertIn('"grpc_code":14', output.read_text())
+
+        # An upgrade ends the stream.
         self.follow(
             [
-                (
-                    "sed -i '/Bank.Balance/d' bank.c; lockstep machine build bank.c bank.proto; "
-                    "lockstep machine upgrade bank.so",
-                    "...warning: the state machine lacks methods of its .proto file (Balance)...",
-                )
+                ("sed -i '/Bank.Balance/d' bank.c", ""),
+                ("make", "..."),
+                ("lockstep machine upgrade bank.so", "...lacks methods of its .proto file (Balance)..."),
             ]
         )
+        curl.wait(settings.timeout(30))
+        self.assertIn('"grpc_code":14', output.read_text())
         self.stop_local()
 
     def check_code(self):
         """Each block quotes the example, but the last block of C, which can be compiled."""
         *quoted, plain = code_blocks(self.document, "c")
-        sources = "".join(pathlib.Path(self.directory, name).read_text() for name in ("bank.c", "client.py"))
-        for part in "...\n".join(quoted + code_blocks(self.document, "python")).split("...\n"):
+        sources = pathlib.Path(self.directory, "bank.c").read_text()
+        for part in "...\n".join(quoted).split("...\n"):
             self.assertIn(part, sources)
         code, _, errors = process.run(
             [

@@ -67,7 +67,7 @@ class Native(test_languages.LanguageCase):
         self.shell(f"rustc --edition 2021 --crate-type rlib {library}")
         self.shell(
             f"{test_languages.Crate.RUSTC} -C strip=symbols - -o second.so",
-            source=code_blocks("docs/migrations.md", "rust")[0],
+            source=(settings.SOURCE / "examples/backfill/backfill.rs").read_text(),
         )
         self.follow_guide(self.folder / "second.so")
 
