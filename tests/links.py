@@ -22,7 +22,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 INDEX = "docs/README.md"
 EXAMPLE = "examples/seats/seats.c"
 README_LINES_MAX = 130
-GUIDE = re.compile(r"(extensions/\w+/)?docs/[^/]+")
+GUIDE = re.compile(r"(extensions/\w+/)?docs/(tutorial/)?[^/]+")
 EXTENSION = re.compile(r"extensions/(common|entities|typescript|sql|etcd)(?=/|$)|extensions(?=/README.md$)")
 
 FENCED = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)

@@ -20,7 +20,10 @@ import reference
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
+HOME = "docs/site/home.md"
 INDEX = "docs/README.md"
+RENAMED = {HOME: "index.md", INDEX: "contents.md"}
+HOME_SETTINGS = b"---\nhide: [navigation, toc]\n---\n"
 PICTURES = (".png", ".svg")
 
 # Code is matched too, so that `handlers[0](x)` in an example is not taken for a link.
@@ -39,7 +42,9 @@ def resolve(path, target):
 
 def page_of(path):
     """Where a file of the repository appears in the site."""
-    if guide := re.fullmatch(r"(?:extensions/\w+/)?docs/([^/]+)", path):
+    if path in RENAMED:
+        return RENAMED[path]
+    if guide := re.fullmatch(r"(?:extensions/\w+/)?docs/((?:tutorial/)?[^/]+)", path):
         return guide[1]
 
     page = f"source/{path}".replace("/.", "/_")  # MkDocs ignores hidden files
@@ -72,9 +77,9 @@ def relink(path, text):
 
 
 def collect_pages():
-    """Returns {page: bytes} for everything that can be reached from the index."""
+    """Returns {page: bytes} for everything that can be reached from the home page."""
     pages = {}
-    pending = [INDEX]
+    pending = [HOME]
 
     while pending:
         path = pending.pop()
@@ -100,18 +105,21 @@ def add_reference(pages, binary):
         pages[page] = text.encode()
         listing += f"- [{title}]({page}): {description}\n"
 
-    before, heading, after = pages["README.md"].partition(b"## Reference\n\n")
-    pages["README.md"] = before + heading + listing.encode() + after
+    index = page_of(INDEX)
+    before, heading, after = pages[index].partition(b"### Interfaces\n\n")
+    assert heading, f"{INDEX} has no place for the generated pages"
+    pages[index] = before + heading + listing.encode() + after
 
 
-def navigation(index):
-    """A section for each heading of the index, with the pages that are listed under it."""
-    sections = [{"Home": "README.md"}]
-    for section in index.split("\n## ")[1:]:
+def navigation(text, marker="##"):
+    """The pages that a part of the index lists, followed by a section for each of its headings."""
+    listing, *sections = text.split(f"\n{marker} ")
+    entries = [{title: page} for title, page in re.findall(r"^- +\[(.+?)\]\((.+?)\)", listing, re.MULTILINE)]
+
+    for section in sections:
         heading, _, body = section.partition("\n")
-        links = re.findall(r"^- +\[(.+?)\]\((.+?)\)", body, re.MULTILINE)
-        sections.append({heading: [{title: page} for title, page in links]})
-    return sections
+        entries.append({heading: navigation(body, f"{marker}#")})
+    return entries
 
 
 def limit_search(site):
@@ -173,6 +181,7 @@ def main():
 
     pages = collect_pages()
     add_reference(pages, build / "lockstep")
+    pages[page_of(HOME)] = HOME_SETTINGS + pages[page_of(HOME)]
     pages["site.css"] = (HERE / "site.css").read_bytes()
 
     shutil.rmtree(output, ignore_errors=True)
@@ -186,7 +195,7 @@ def main():
         "INHERIT": str(HERE / "mkdocs.yml"),
         "docs_dir": "pages",
         "site_dir": "html",
-        "nav": navigation(pages["README.md"].decode()),
+        "nav": [{"Home": page_of(HOME)}, *navigation(pages[page_of(INDEX)].decode()), {"Contents": page_of(INDEX)}],
     }
     (output / "mkdocs.yml").write_text(json.dumps(config))
     if subprocess.run([sys.executable, "-m", "mkdocs", "build"], cwd=output, check=False).returncode != 0:

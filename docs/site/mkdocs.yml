@@ -8,7 +8,7 @@ strict: true
 theme:
   name: material
   font: false # the site loads nothing from other hosts
-  features: [navigation.tabs, navigation.top, search.highlight]
+  features: [navigation.tabs, navigation.sections, navigation.top, search.highlight]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default
