@@ -71,7 +71,7 @@ for (const name of [
 ])
   Intl[name] = missing(`Intl.${name}`, NO_LOCALES);
 
-// The standard makes the name of the time zone optional. EV2 prints it.
+// The standard makes the name of the time zone optional. V8 prints it.
 for (const name of ['toString', 'toTimeString']) {
   const format = Date.prototype[name];
   defineMethod(Date, name, function () {

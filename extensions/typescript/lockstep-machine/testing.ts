@@ -193,7 +193,7 @@ function warnAboutV8(): void {
 
   hasWarned = true;
   process.emitWarning(
-    'this Simulation runs in EV2, without the limits of the production engine. Start Node.js with ' +
+    'this Simulation runs in V8, without the limits of the production engine. Start Node.js with ' +
       '`--import tsx --import lockstep-machine/register`, and pass a whole module, as from `import * as machine`',
   );
 }

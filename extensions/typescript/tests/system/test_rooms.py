@@ -91,7 +91,7 @@ class Rooms(Case):
             ["npm", "test"], settings.timeout(120), {"LOCKSTEP": str(settings.PROGRAM)}, self.project
         )
         self.assertEqual(code, 0, out + errors)
-        self.assertNotIn("runs in EV2", out + errors)
+        self.assertNotIn("runs in V8", out + errors)
 
     def visit(self):
         browser = Browser()

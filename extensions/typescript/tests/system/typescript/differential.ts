@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Expressions with random operands, for which the engine must give the same results as EV2. engine.test.ts runs them
+// Expressions with random operands, for which the engine must give the same results as V8. engine.test.ts runs them
 // in both. Only the class of an exception is compared, because the standard does not define messages.
 import { command } from 'lockstep-machine';
 import * as v from 'valibot';
@@ -193,7 +193,7 @@ add('TextDecoder', [bytes, () => ({ fatal: !below(3), ignoreBOM: !below(2) })], 
 addFunctions(JSON, 'parse parse', json);
 addFunctions(JSON, 'stringify', value, () => null, small);
 
-// The engine has these in C, and EV2 in TypeScript.
+// The engine has these in C, and V8 in TypeScript.
 addFunctions({ encode, keyOf }, 'encode encode keyOf keyOf', value);
 addFunctions({ decode }, 'decode decode decode decode', json);
 

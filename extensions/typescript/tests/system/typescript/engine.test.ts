@@ -6,7 +6,7 @@ import { Simulation } from 'lockstep-machine/testing';
 import * as differential from './differential.js';
 import * as edges from './edges.js';
 
-test('dates, numbers, bigints, strings and JSON are the same as in EV2', () => {
+test('dates, numbers, bigints, strings and JSON are the same as in V8', () => {
   const engine = new Simulation(differential);
   const v8 = new Simulation({ ...differential });
   const first = Number(process.env.LOCKSTEP_SEED ?? 1) % 1e9;
@@ -16,7 +16,7 @@ test('dates, numbers, bigints, strings and JSON are the same as in EV2', () => {
   for (let seed = first; seed < end; seed++) {
     const expected = v8.command('evaluate', seed);
     for (const [at, found] of engine.command('evaluate', seed).entries()) {
-      if (found !== expected[at]) differences.push(`seed ${seed}\n  engine  ${found}\n  EV2      ${expected[at]}`);
+      if (found !== expected[at]) differences.push(`seed ${seed}\n  engine  ${found}\n  V8      ${expected[at]}`);
     }
   }
   assert.equal(differences.length, 0, differences.slice(0, 20).join('\n'));
