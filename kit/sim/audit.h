@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* audit.h - checks tests/model/sim/machines/accounts.c and tests/model/sim/machines/locks.c through their queries.
- * Does nothing for other state machines.
+/* audit.h - checks two state machines through their queries: the locks (tests/model/sim/machines/locks.c), and the
+ * accounts (extensions/entities/tests/model/sim/accounts.c). Does nothing for other state machines.
  * The witness calls these functions between commands, when the state machine's state is complete. */
 #ifndef LOCKSTEP_KIT_SIM_AUDIT_H
 #define LOCKSTEP_KIT_SIM_AUDIT_H

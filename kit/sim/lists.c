@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* lists.c - compares each index of tests/model/sim/machines/accounts.c with a full scan. The position chooses the
- * direction, the bounds and the size of the pages. Rule, defined in README.md: A30 indexes-equal-a-scan. */
+/* lists.c - compares each index of the accounts (audit.h) with a full scan. The position chooses the direction, the
+ * bounds and the size of the pages. Rule, defined in README.md: A30 indexes-equal-a-scan. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -488,6 +488,16 @@ static bool edge_cases_are_untested(void)
     return is_untested;
 }
 
+/* Whether no watcher has seen an event or a command of the locks. */
+static bool watches_are_untested(void)
+{
+    enum { SEEDS_MIN = 8 };
+    const bool is_untested =
+        runs_machine(AUDIT_LOCKS) && shared->done >= SEEDS_MIN && shared->counts[COUNT_WATCHED] == 0;
+    if (is_untested) printf("no item was watched, so watches are untested\n");
+    return is_untested;
+}
+
 /* Whether a run of kv has missed a kind of call to the simulated service (service.c). */
 static bool service_is_untested(void)
 {
@@ -652,6 +662,8 @@ int main(int argc, char **argv)
     if (options.only_sustained) return shared->failed == 0 ? 0 : 1;
     if (options.only_slow) return shared->failed == 0 && !slowness_is_untested() ? 0 : 1;
     if (shared->failed != 0) return 1;
-    return memory_is_untested() || edge_cases_are_untested() || service_is_untested() || sstables_are_untested() ? 1
-                                                                                                                 : 0;
+
+    const bool is_untested = memory_is_untested() || edge_cases_are_untested() || watches_are_untested() ||
+                             service_is_untested() || sstables_are_untested();
+    return is_untested ? 1 : 0;
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* transfers.c - a model of the deferred replies of the tellers in tests/model/sim/machines/accounts.c, and the
- * clients that wait for them.
+/* transfers.c - a model of the deferred replies of the accounts' tellers (audit.h), and the clients that wait for
+ * them.
  *
  * The model learns what the handlers have done from the events of their entities, so it does not depend on the code
  * for replies.

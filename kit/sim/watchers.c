@@ -5,15 +5,24 @@
 #include <inttypes.h>
 #include <string.h>
 
-#include "kit/sim/world.h"
+#include "kit/sim/audit.h"
+#include "kit/sim/workload.h"
 
-static const char *const prefixes[SIM_PREFIXES] = {"", "account/"};
-
-void watchers_hash_event(struct event_hashes *hashes, struct lockstep_payload name, struct lockstep_payload content)
+/* The first prefix matches all events, and the second only some. */
+static const char *watchers_prefix(const struct world *world, unsigned number)
 {
-    for (unsigned i = 0; i < SIM_PREFIXES; i++)
-        if (name.count >= strlen(prefixes[i]) && memcmp(name.bytes, prefixes[i], strlen(prefixes[i])) == 0)
+    if (number == 0) return "";
+    return workload_has_entities(world->workload) ? "account/" : "name/";
+}
+
+void watchers_hash_event(const struct world *world, struct event_hashes *hashes, struct lockstep_payload name,
+                         struct lockstep_payload content)
+{
+    for (unsigned i = 0; i < SIM_PREFIXES; i++) {
+        const char *prefix = watchers_prefix(world, i);
+        if (name.count >= strlen(prefix) && memcmp(name.bytes, prefix, strlen(prefix)) == 0)
             hashes->of[i] = trace_hash(trace_hash(hashes->of[i], name.bytes, name.count), content.bytes, content.count);
+    }
 }
 
 /* End the subscription. Keep only the position and the event number, as a real client's bookmark would; the rest of
@@ -31,7 +40,7 @@ static void watcher_hang_up(struct world *world, struct watcher *w)
 static void watcher_begin_at(struct world *world, struct watcher *w, log_position position)
 {
     watcher_hang_up(world, w);
-    const char *prefix = prefixes[w->prefix];
+    const char *prefix = watchers_prefix(world, w->prefix);
     w->subscriber.cursor = (struct history_cursor){.commands = w->subscriber.cursor.commands,
                                                    .prefix = {(const uint8_t *)prefix, strlen(prefix)},
                                                    .position = position};
@@ -95,7 +104,7 @@ static void watcher_take(struct world *world, struct watcher *w, const struct hi
                        w->node + 1, position);
 
     watcher_has_seen(world, position);
-    watchers_hash_event(&w->seen, item->name, item->content);
+    watchers_hash_event(world, &w->seen, item->name, item->content);
     w->seen_count++;
     world->counts[COUNT_WATCHED]++;
 }
@@ -154,7 +163,8 @@ bool watchers_are_caught_up(const struct world *world)
 
 void watchers_open(struct world *world)
 {
-    if (runtime_definition(copies_fresh(world->copies, 0), RUNTIME_ENTITIES) != NULL)
+    const bool has_locks = strcmp(copies_fresh(world->copies, 0)->name, AUDIT_LOCKS) == 0;
+    if (has_locks || workload_has_entities(world->workload))
         world->watcher_count = (unsigned)random_below(&world->random, SIM_WATCHERS_MAX + 1);
     world->watchers_due_ns = world->watcher_count != 0 ? world->now_ns : SIM_NEVER;
 

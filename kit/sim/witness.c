@@ -444,7 +444,7 @@ static void witness_event(struct lockstep_replies *replies, const void *name, si
                           size_t count)
 {
     struct witness *w = of_replies(replies);
-    watchers_hash_event(&w->events, (struct lockstep_payload){name, name_bytes},
+    watchers_hash_event(w->m->world, &w->events, (struct lockstep_payload){name, name_bytes},
                         (struct lockstep_payload){bytes, count});
     audit_event(&w->audit, (struct lockstep_payload){name, name_bytes}, (struct lockstep_payload){bytes, count});
     w->outer_replies->event(w->outer_replies, name, name_bytes, bytes, count);

@@ -3,7 +3,7 @@
  *   kv        numbers under a few keys: put, get, cas, incr, del, as commands and as queries, with histories;
  *             also create, append, list, count and changes of the quota, without histories
  *   counter   add and get
- *   sim-accounts  the messages of tests/model/sim/machines/accounts.c, and the commands of workers and operators
+ *   sim-accounts  the messages of the accounts (audit.h), and the commands of workers and operators
  *   sim-locks  the commands of tests/model/sim/machines/locks.c, and those of workers and operators
  *   others    lines of a file (--commands, --queries), or random bytes, which every state machine must tolerate
  * In a line, {A..B} becomes a number from A to B, and {id} becomes the operation's number. {told} becomes the first

@@ -314,7 +314,7 @@ enum count {
     COUNT_SLOW_HANDOVERS,
     COUNT_SLOW_BACKLOGS,
     COUNT_OVER_QUOTA,
-    /* Only for tests/model/sim/machines/accounts.c. */
+    /* Only for the accounts (audit.h). */
     COUNT_WAITED,
     COUNT_CONVERTED_WAITING,
     COUNT_PASSED_QUOTA,
@@ -564,7 +564,8 @@ bool observers_are_caught_up(const struct world *world);
 void watchers_open(struct world *world);
 void watchers_work(struct world *world);
 bool watchers_are_caught_up(const struct world *world); /* whether every watcher has passed all applied commands */
-void watchers_hash_event(struct event_hashes *hashes, struct lockstep_payload name, struct lockstep_payload content);
+void watchers_hash_event(const struct world *world, struct event_hashes *hashes, struct lockstep_payload name,
+                         struct lockstep_payload content);
 
 /* service.c */
 #define SIM_APPLY_PATH "/sim.S/Apply"

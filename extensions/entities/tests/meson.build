@@ -6,6 +6,7 @@ subdir('model/shards')
 if not threads_alone
   subdir('unit/sandbox')
   subdir('model/explore')
+  subdir('model/sim')
 endif
 subdir('bench')
 
@@ -48,7 +49,6 @@ extension_tests += {
     'shards_tickets': ['shards', 'TicketShop', 'Go'],
     'tickets': ['tickets'],
   },
-  'smoke': ['entities_commands'],
   'extended': [
     'entities_guide',
     'entities_http',

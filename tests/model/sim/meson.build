@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
+sim_short = find_program('short.sh')
+
 # The two longest tests start early, so that they do not run alone at the end.
 test(
   'sim',
-  find_program('short.sh'),
+  sim_short,
   args: ['48', lockstep_sim, '--machine', machine_kv],
   suite: 'sim',
   env: cpu_limit['300s'],
@@ -11,7 +13,7 @@ test(
 )
 test(
   'sim_slow',
-  find_program('short.sh'),
+  sim_short,
   args: ['12', lockstep_sim, '--machine', machine_kv, '--slow'],
   suite: ['sim'] + slow_suites,
   env: cpu_limit['300s'],
@@ -29,14 +31,14 @@ test(
 # A plain state machine, because kv covers only the managed kind.
 test(
   'sim_counter',
-  find_program('short.sh'),
+  sim_short,
   args: ['10', lockstep_sim, '--machine', machine_counter],
   suite: ['sim'] + slow_suites,
   env: cpu_limit['300s'],
   timeout: blocked_timeout,
 )
 # State machines that have two versions, each with its number of seeds.
-foreach name, seeds : {'accounts': '16', 'backfill': '3', 'locks': '8'}
+foreach name, seeds : {'backfill': '3', 'locks': '8'}
   builds = []
   foreach version : ['1', '2']
     builds += shared_module(
@@ -50,7 +52,7 @@ foreach name, seeds : {'accounts': '16', 'backfill': '3', 'locks': '8'}
   endforeach
   test(
     'sim_' + name,
-    find_program('short.sh'),
+    sim_short,
     args: [seeds, lockstep_sim, '--machine', builds[0], '--second', builds[1]],
     suite: ['sim'] + slow_suites,
     env: cpu_limit['300s'],

@@ -68,7 +68,7 @@ class Metrics(MachineCase):
     def test_entities_are_counted_through_an_upgrade_and_a_tick(self):
         first, second = (
             build(
-                settings.SOURCE / "tests/model/sim/machines/accounts.c",
+                settings.SOURCE / "extensions/entities/tests/model/sim/accounts.c",
                 f"{self.directory}/{n}.so",
                 f"-DVERSION={n}",
                 "-I",
