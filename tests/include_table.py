@@ -68,8 +68,6 @@ CLI_TESTS = ("tests/unit/cli/", "tests/system/demo/", "tests/system/in_flight.c"
 
 EXTENSIONS = ["common", "entities", "typescript", "sql", "etcd"]
 EXTENSION_HEADERS = {"lockstep/sql.h": "sql"}  # the installed headers that are not the core's
-# These tests of the core still use an extension as a fixture.
-NOT_PORTED = ("tests/unit/statemachine/test_runner_sessions.c",)
 # The directories of an extension that follow the rules for a directory of the core.
 COUNTERPARTS = {
     "docs": "docs",
@@ -314,7 +312,7 @@ def removed_extensions(files):
 
 def may_include_extension(path, extension):
     own = extension_of(path)
-    return extension == own or (extension == "common" and own is not None) or path in NOT_PORTED
+    return extension == own or (extension == "common" and own is not None)
 
 
 def folder_of(path):

@@ -62,7 +62,7 @@ foreach name : [
     executable(
       'test_statemachine_' + name,
       'test_' + name + '.c',
-      link_with: [lib_runner_rig, name == 'runner_sessions' ? runtimes.get('entities', []) : []],
+      link_with: lib_runner_rig,
       dependencies: [
         dep_statemachine,
         dep_kv_inside,

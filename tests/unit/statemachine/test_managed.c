@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_managed.c - the rules of statemachine/runtime/managed/README.md, on a machine whose commands are scripts.
+/* test_managed.c - the rules of statemachine/runtime/managed/README.md, on a machine with scripts as commands.
  * tests/fuzz/fuzz_managed.c tests the map at size. The texts and numbers that are compared here are replicated (MS9). */
 #include "statemachine/runtime/managed/managed_internal.h"
 
@@ -619,7 +619,7 @@ TEST(init_makes_the_state_of_a_new_cluster_only)
     ck_assert_str_eq(logged, "init() has failed with code 4: no start\n");
 }
 
-/* --- MS14: jobs. extensions/entities/tests/unit/runtime/ has the attempts, the leases and the back-off. --- */
+/* --- MS14: jobs --- */
 
 static const char *finish(const char *id, struct slice answer)
 {
@@ -688,6 +688,103 @@ TEST(the_machine_handles_the_last_failure_of_a_job_or_the_job_stays)
     shows(".queue q", "{\"settings\":{\"queue\":\"q\",\"attempts\":1,\"backoff_ms\":1000,\"backoff_max_ms\":300000},"
                       "\"jobs\":0,\"waiting\":0,\"failed\":1,\"oldest_ns\":0}");
     ck_assert_uint_eq(figures().failed_jobs, 1);
+}
+
+/* Send a worker's command in the notation, under a client's name. Returns the code. */
+static int32_t as_worker(const char *client, const char *line)
+{
+    machine.client = client;
+    return direct_line(&machine, NOTATION_COMMAND, slice_of(line));
+}
+
+/* The job 1-0-0 is in its second attempt, because the lease of the first has expired. */
+static void take_twice(const char *first_client, const char *second_client)
+{
+    says("job q one", 0, "1-0-0 ");
+    ck_assert_int_eq(as_worker(first_client, ".take q"), 0);
+    tick_at(LOCKSTEP_SECONDS(31), "");
+
+    ck_assert_int_eq(as_worker(second_client, ".take q"), 0);
+    ck_assert_str_eq((const char *)machine.reply, "1-0-0 2 one");
+}
+
+TEST(a_job_takes_the_answer_of_an_earlier_worker_but_not_that_of_another_client) /* BG4 */
+{
+    take_twice("ada", "bob");
+
+    machine.client = "eve";
+    ck_assert_str_eq(finish("1-0-0", slice_of("")), "refused");
+
+    machine.client = "ada";
+    ck_assert_str_eq(finish("1-0-0", slice_of("")), "");
+    ck_assert_str_eq(events, "q/1-0-0 by ada=one ");
+}
+
+TEST(only_the_worker_with_the_lease_renews_or_fails_a_job) /* BG4 */
+{
+    take_twice("ada", "bob");
+
+    ck_assert_int_eq(as_worker("ada", ".keep 1-0-0 {\"attempt\":2}"), LOCKSTEP_ABSENT);
+    ck_assert_int_eq(as_worker("ada", ".fail 1-0-0 {\"attempt\":2}"), LOCKSTEP_ABSENT);
+
+    /* Workers may share a name, so the attempt must match, too. */
+    ck_assert_int_eq(as_worker("bob", ".keep 1-0-0 {\"attempt\":1}"), LOCKSTEP_ABSENT);
+    ck_assert_int_eq(as_worker("bob", ".fail 1-0-0 {\"attempt\":1}"), LOCKSTEP_ABSENT);
+
+    ck_assert_int_eq(as_worker("bob", ".keep 1-0-0 {\"attempt\":2,\"lease_ms\":9000}"), 0);
+    ck_assert_uint_eq(due_ns(), LOCKSTEP_SECONDS(40));
+}
+
+TEST(a_job_is_not_found_under_the_name_of_another_queue) /* BG4 */
+{
+    struct pb_finish_request request = {.id = slice_of("1-0-0"), .queue = slice_of("other")};
+    says("job q one, job other two", 0, "1-0-0 2-0-0 ");
+    operates(".take q", "1-0-0 1 one");
+
+    ck_assert_int_eq(direct_method(&machine, KIND_FINISH, &request), LOCKSTEP_ABSENT);
+
+    request.queue = slice_of("q");
+    ck_assert_int_eq(direct_method(&machine, KIND_FINISH, &request), 0);
+}
+
+TEST(the_back_off_of_a_job_doubles_up_to_its_limit)
+{
+    (void)shown(NOTATION_OPERATORS_COMMAND, ".configure q {\"backoff_max_ms\":3000}");
+    says("job q one", 0, "1-0-0 ");
+
+    operates(".take q", "1-0-0 1 one");
+    operates(".fail 1-0-0 {\"attempt\":1}", "{\"again_ms\":1000}");
+    operates(".take q", "");
+
+    tick_at(due_ns(), "");
+    operates(".take q", "1-0-0 2 one");
+    operates(".fail 1-0-0 {\"attempt\":2}", "{\"again_ms\":2000}");
+
+    tick_at(due_ns(), "");
+    operates(".take q", "1-0-0 3 one");
+    operates(".fail 1-0-0 {\"attempt\":3}", "{\"again_ms\":3000}");
+}
+
+TEST(queues_with_failed_jobs_do_not_hide_the_oldest_open_job_from_the_report)
+{
+    static struct application report;
+    char line[64];
+    says("job unserved one", 0, "1-0-0 ");
+
+    for (int i = 0; i < APPLICATION_QUEUES_MAX; i++) {
+        snprintf(line, sizeof line, ".configure q%d {\"attempts\":1}", i);
+        ck_assert_int_eq(direct_operate(&machine, line), 0);
+        snprintf(line, sizeof line, "job q%d two", i);
+        ck_assert_int_eq(direct_say(&machine, line), 0);
+        snprintf(line, sizeof line, ".take q%d", i);
+        ck_assert_int_eq(as_worker(NULL, line), 0);
+    }
+    while (due_ns() != LOCKSTEP_NEVER) tick_at(LOCKSTEP_SECONDS(31), "reject 1");
+
+    managed_runtime.report(machine.machine, &report);
+    ck_assert_uint_eq(report.totals.failed_jobs, APPLICATION_QUEUES_MAX);
+    ck_assert_uint_eq(report.totals.queues_left_out, 1);
+    ck_assert_str_eq(report.queues[APPLICATION_QUEUES_MAX - 1].name, "unserved");
 }
 
 TEST(an_outage_ends_no_lease)

@@ -6,8 +6,7 @@
 #include <string.h>
 
 #include "lockstep/errors.h"
-#include "proto/api/pb.h"
-#include "extensions/entities/runtime/entities.h"
+#include "statemachine/runtime.h"
 
 static struct runner_rig rig;
 
@@ -356,52 +355,91 @@ TEST(a_skipped_command_counts_as_seen_in_its_session)
     rig_close(&rig);
 }
 
-/* Run entities that every message `flip` takes to their other phase. */
-/* An encoded AskRequest for an address of 8 bytes, and the two responses. */
-#define FLIP(address) "\n\10" address "\22\4flip"
-#define IS_ON         "\n\2on"
-#define IS_OFF        "\n\3off"
+/* A runtime that keeps the idempotency keys in its own state, as that of entities does. */
+static struct keeper {
+    bool is_over_quota; /* reject all commands, and keep no key */
+    unsigned applied;
+    struct lockstep_command commands[4]; /* without their payloads */
+} keeper;
 
-static void start_switches(void)
+#define KEEPER_REPLY "done"
+
+static int keeper_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
-    static const struct lockstep_layout flip_layout = {.name = "flip"};
-    static const char *const phases[] = {"off", "on", NULL};
-    static const struct lockstep_rule rules[] = {LOCKSTEP_ON(0, flip, NULL, 1), LOCKSTEP_ON(1, flip, NULL, 0), {0}};
-    static const struct lockstep_behaviour type = {sizeof type, "switch", &flip_layout, phases, .rules = rules};
-    static const struct lockstep_behaviour *const types[] = {&type, NULL};
-    static const struct lockstep_entities switches = {sizeof switches, "switches", "1", types};
+    (void)machine;
+    for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
+        if (keeper.is_over_quota) {
+            replies->answer(replies, LOCKSTEP_REJECT, LOCKSTEP_OVER_QUOTA, NULL, 0);
+            continue;
+        }
+
+        ck_assert_uint_lt(keeper.applied, sizeof keeper.commands / sizeof *keeper.commands);
+        keeper.commands[keeper.applied++] = *command;
+        replies->answer(replies, LOCKSTEP_OK, 0, KEEPER_REPLY, strlen(KEEPER_REPLY));
+    }
+    return 0;
+}
+
+static int keeper_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret)
+{
+    const struct lockstep_payload reply = {(const uint8_t *)KEEPER_REPLY, strlen(KEEPER_REPLY)};
+    (void)machine;
+
+    for (const struct lockstep_command *kept = keeper.commands; kept < keeper.commands + keeper.applied; kept++) {
+        if (kept->session != command->session || kept->seq != command->seq) continue;
+
+        *ret = (struct runtime_answer){.index = kept->index, .position = kept->position, .reply = reply};
+        return RUNTIME_KEY_REPEATED;
+    }
+    return RUNTIME_KEY_NEW;
+}
+
+static void start_keeper(void)
+{
+    static const struct lockstep_runtime runtime = {.size = sizeof runtime, .recall_key = keeper_recall_key};
+    keeper = (struct keeper){0};
+
     rig_open(&rig);
-    rig.machine = entities_machine(&switches);
-    rig.setup.constants.first_quota_bytes = 1 << 20;
+    rig.machine.apply = keeper_apply;
+    rig.machine.runtime = &runtime;
     rig_start(&rig);
     rig.channel.board->answer_from = 1;
 }
 
-TEST(a_repeated_message_to_an_entity_gets_the_first_answer_even_if_it_is_skipped) /* X7 */
+static log_position put_with_key(struct key_id key)
+{
+    return put(0, key.session, key.seq, "message");
+}
+
+TEST(a_command_whose_key_the_runtime_keeps_gets_the_first_answer_even_if_it_is_skipped) /* X7 */
 {
     const struct key_id applied = key_id_of("", "a", 1), skipped = key_id_of("", "b", 1);
-    start_switches();
-    put(KIND_ASK, applied.session, applied.seq, FLIP("switch/1"));
-    rig_skip(&rig, put(KIND_ASK, applied.session, applied.seq, FLIP("switch/1")), applied.session, applied.seq);
-    put(KIND_ASK, applied.session, applied.seq, FLIP("switch/1"));
+    start_keeper();
+
+    put_with_key(applied);
+    rig_skip(&rig, put_with_key(applied), applied.session, applied.seq);
+    put_with_key(applied);
     run();
-    for (log_position position = 1; position <= 3; position++) expect(position, 0, 1, IS_ON);
-    rig_skip(&rig, put(KIND_ASK, skipped.session, skipped.seq, FLIP("switch/1")), skipped.session, skipped.seq);
-    put(KIND_ASK, skipped.session, skipped.seq, FLIP("switch/1"));
-    put(KIND_ASK, 0, 0, FLIP("switch/1"));
+    for (log_position position = 1; position <= 3; position++) expect(position, 0, 1, KEEPER_REPLY);
+    ck_assert_uint_eq(rig_status(&rig).keys, 0);
+
+    rig_skip(&rig, put_with_key(skipped), skipped.session, skipped.seq);
+    put_with_key(skipped);
+    put(0, 0, 0, "message");
     run();
     expect_skipped(4, 4);
     expect_skipped(5, 4);
-    expect(6, 0, 6, IS_OFF);
+    expect(6, 0, 6, KEEPER_REPLY);
+    ck_assert_uint_eq(keeper.applied, 2);
     rig_close(&rig);
 }
 
 TEST(a_skipped_message_is_called_skipped_even_if_the_table_of_keys_is_full) /* X7 */
 {
-    start_switches();
+    start_keeper();
     for (log_position position = 1; position <= rig.setup.sessions.keys_max + 1; position++) {
         const struct key_id key = key_id_of("", &position, sizeof position);
-        rig_skip(&rig, put(KIND_ASK, key.session, key.seq, FLIP("switch/1")), key.session, key.seq);
+        rig_skip(&rig, put_with_key(key), key.session, key.seq);
         run();
         expect_skipped(position, position);
     }
@@ -409,28 +447,24 @@ TEST(a_skipped_message_is_called_skipped_even_if_the_table_of_keys_is_full) /* X
     rig_close(&rig);
 }
 
-static void put_quota(uint64_t bytes)
-{
-    char request[16] = "";
-    (void)pb_write(request, &(struct pb_limits){.quota = bytes});
-    put(KIND_SET_LIMITS, 0, 0, request);
-}
-
 TEST(a_late_copy_of_a_message_that_the_quota_has_refused_is_not_applied)
 {
     const struct key_id key = key_id_of("", "a", 1);
-    const int32_t codes[] = {0, 0, LOCKSTEP_OVER_QUOTA, 0, LOCKSTEP_OVER_QUOTA};
-    start_switches();
-    put(KIND_ASK, 0, 0, FLIP("switch/1"));
-    put_quota(1);
-    put(KIND_ASK, key.session, key.seq, FLIP("switch/2"));
-    put_quota(99999);
-    put(KIND_ASK, key.session, key.seq, FLIP("switch/2"));
+    start_keeper();
+
+    keeper.is_over_quota = true;
+    put_with_key(key);
     run();
-    for (size_t i = 0; i < sizeof codes / sizeof *codes; i++) {
-        ck_assert(rig_answer(&rig, &answer));
-        ck_assert_int_eq(answer.reply.code, codes[i]);
+
+    keeper.is_over_quota = false;
+    put_with_key(key);
+    run();
+
+    for (log_position position = 1; position <= 2; position++) {
+        expect(position, 0, 1, "");
+        ck_assert_int_eq(answer.reply.code, LOCKSTEP_OVER_QUOTA);
     }
+    ck_assert_uint_eq(keeper.applied, 0);
     rig_close(&rig);
 }
 
