@@ -138,9 +138,10 @@ system_tests = {
   'verifier': ['verifier'],
   'watch': ['watch', 'LargeAndSkipped'],
   'watch_clients': ['watch', 'Clients', 'Commands', 'OtherHost'],
+  'work': ['work'],
 }
 # `./dev test` runs these, as the suite smoke. They are short, and need neither root nor npm nor a browser.
-smoke_tests = ['kill_3']
+smoke_tests = ['kill_3', 'work']
 # CI leaves these out. They form the suite extended, which `./dev test long soak` and `stalls` run. README.md says which
 # tests must stay in CI.
 extended_tests = [
@@ -193,6 +194,7 @@ if get_option('b_sanitize').contains('address')
     'status_output',
     'tail_hostile',
     'tls_library',
+    'work',
   ]
   extended_tests = [
     'backups_on_disk',
@@ -234,7 +236,6 @@ foreach extension : extension_tests
     system_directories += {name: extension['directory'] / 'system'}
   endforeach
 
-  smoke_tests += extension.get('smoke', [])
   longest_tests += extension.get('longest', [])
   if sanitizer == ''
     selected_tests += own_tests.keys()

@@ -7,14 +7,13 @@ The entities are those of pumps.c. extensions/entities/tests/unit/runtime has th
 import json
 import pathlib
 import shutil
-import signal
 import subprocess
 import tempfile
 import time
 
 from harness import process, settings
 from harness.api import CALL_SECONDS, again, jobs_pb2
-from harness.case import main, say
+from harness.case import main
 from harness.cluster import STEADY, Cluster
 from test_machine import MachineCase, build, metric
 
@@ -165,16 +164,6 @@ class Commands(EntityCase):
             ("show pump", "not TYPE/KEY"),
             ("list pump --types", "omit the other"),
             ('list --phase a"', "not a valid name"),
-            ("work q", "--exec"),
-            ("work a/b --exec true", "not a queue name"),
-            ("dead-letters --again 1 --drop 1", "mutually exclusive"),
-            ("jobs --failed", "QUEUE is missing"),
-            ("jobs a/b", "not a queue name"),
-            ("jobs --retry a-b", "neither a job nor a queue"),
-            ("jobs q --drop q", "no further argument"),
-            ("jobs q --failed --attempts 1", "mutually exclusive"),
-            ("jobs q --attempts 0", "--attempts"),
-            ("state quota 4", "not a size"),
         ):
             self.assertIn(text, self.lockstep(*words.split(), code=2))
 
@@ -225,13 +214,6 @@ class Commands(EntityCase):
         )
         self.assertEqual((json.loads(fields), self.fields("pump/input")["level"]), (job["fields"], 3))
 
-    def test_a_worker_of_an_empty_queue_names_the_other_queues(self):
-        self.lockstep("ask", "pump/mail", "service")
-        self.assertRegex(
-            self.lockstep("work", "mial", "--drain", "--exec", "true"),
-            r"^lockstep: work: the queue mial has no jobs, but these queues have: .*\bmail\b.*\n$",
-        )
-
     def test_each_end_of_a_program_is_reported(self):
         ends = {
             "true": ("done", ""),
@@ -253,50 +235,6 @@ class Commands(EntityCase):
         self.assertEqual(len(self.dead_letters_to("pump/ends")), 7)
         self.assertIn(": answer set level=1 2 to pump/ends: not NAME=VALUE\n", self.lockstep("dead-letters"))
         self.assertCountEqual([job["job"] for job in self.objects("jobs", "ends")], [job["job"] for job in jobs[-2:]])
-        self.assertIn(
-            "--limit", self.json("work", "ends", "--exec", "yes; true", "--limit", "50ms", "--count", 1)["why"]
-        )
-        self.assertIn("cannot be run", self.lockstep("work", "ends", "--exec", "./missing", code=1))
-
-    def test_a_job_that_returns_to_its_worker_does_not_run_twice(self):  # BG2
-        self.lockstep("ask", "pump/twice", "service")
-        worker = self.held_worker("twice", "--parallel", "2", "--lease", "1h", "--drain")
-        [job] = self.objects("jobs", "twice")
-        self.lockstep("propose", f'.keep {job["job"]} {{"attempt":1,"lease_ms":1}}')
-        self.wait(lambda: self.json("jobs", "twice")["attempt"] == 2)
-        self.release_jobs()
-        self.assertRegex(self.output_of(worker), r"^job .* -> set level=9\n$")
-
-    def test_an_idle_worker_watches_its_queue_and_adds_nothing_to_the_log(self):
-        [node] = self.nodes.nodes
-        self.wait(lambda: metric(node, "client_calls") == 0)
-        worker = self.background(self.command("work", "idle", "--exec", "true", "--count", "1"))
-        self.wait(lambda: metric(node, "client_calls") == 1)
-        position = node.ask("pump/idle", "service").position
-        begin = time.monotonic()
-        self.assertIn("-> done", worker.stdout.readline())
-        say(f"the job was done after {1000 * (time.monotonic() - begin):.0f} ms")
-        self.assertEqual(self.output_of(worker), "")
-        self.assertNotRegex(self.lockstep("tail", "--from", "1", "--count", position), '/Take .*"idle"')
-
-    def test_a_signal_lets_parallel_jobs_finish_and_no_more_begin(self):
-        self.propose_all(["pump/signal service"] * 4)
-        worker = self.held_worker("signal", "--parallel", "3", jobs=3)
-        worker.send_signal(signal.SIGTERM)
-        self.assertIn("finishing", worker.stdout.readline())
-        self.release_jobs()
-        self.assertEqual(self.output_of(worker).count("-> set level=9\n"), 3)
-        self.assertEqual([job["state"] for job in self.objects("jobs", "signal")], ["waiting"])
-
-    def test_a_lease_is_prolonged_until_the_worker_is_ended_by_force(self):
-        self.lockstep("ask", "pump/lease", "service")
-        worker = self.held_worker("lease", "--lease", "1s")
-        tail = self.background(self.command("tail", "--from", "1"))
-        self.assertTrue(any("/Renew " in line and '"lease_ms":1000' in line for line in tail.stdout))
-        worker.send_signal(signal.SIGTERM)
-        worker.send_signal(signal.SIGHUP)
-        self.assertIn("left unfinished", self.output_of(worker, code=1))
-        self.assertEqual(self.json("work", "lease", "--exec", "true", "--drain")["attempt"], 2)
 
 
 class Faults(EntityCase):
