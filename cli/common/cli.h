@@ -73,6 +73,9 @@ enum help_group {
     HELP_GROUP_END,
 };
 
+/* The core's commands for entities. Without that extension they still serve a plugin that was built with it. */
+#define HELP_GROUP_ENTITY_CLIENT WITH_ENTITIES(HELP_GROUP_ENTITIES, HELP_GROUP_OTHER)
+
 struct command {
     const char *name;             /* one or two words */
     enum help_group group;        /* required */

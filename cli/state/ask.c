@@ -81,7 +81,7 @@ static int ask_run(struct cli *cli)
 
 const struct command command_ask = {
     .name = "ask",
-    .group = HELP_GROUP_ENTITIES,
+    .group = HELP_GROUP_ENTITY_CLIENT,
     .words = "ADDRESS MESSAGE...",
     .text = "send a message to an entity (an actor), exactly once",
     .details = "Sends MESSAGE to the entity at ADDRESS, and prints the entity's new phase and its reply. Pass "

@@ -290,7 +290,7 @@ const struct command command_state_quota = {
 
 const struct command command_state_limits = {
     .name = "state limits",
-    .group = HELP_GROUP_ENTITIES,
+    .group = HELP_GROUP_ENTITY_CLIENT,
     .text = "set how much work a command may cause among entities",
     .details = "Limits the messages that entities send each other as a result of one command. Messages beyond "
                "--turns are stored and handled by later ticks. Messages beyond --messages become dead letters, "

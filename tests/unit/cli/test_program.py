@@ -125,6 +125,14 @@ class Program(unittest.TestCase):
         sections = re.findall(r"(?m)^\.SH (.*)\n\.SS ", run("help", "--man")[1])
         self.assertEqual(sections, [title.upper() for title in titles])
 
+    def test_help_has_a_group_for_exactly_the_extensions_that_are_present(self):
+        titles = {"entities": "entities and shards", "sql": "SQL", "etcd": "etcd API"}
+        present = [title for name, title in titles.items() if (settings.SOURCE / "extensions" / name).exists()]
+
+        overview = run("help")[1]
+        self.assertEqual(re.findall(r"(?m)^Extension: (.*)", overview), present)
+        self.assertRegex(overview, r"(?m)^  ask +send a message")
+
     def test_the_last_output_flag_counts(self):
         self.assertEqual(run("version", "-o", "json", "-o", "table"), run("version"))
 
