@@ -62,15 +62,13 @@ subdir('model/powercut')
 # The top meson.build enters fuzz/, mutants/, system/ and bench/, after the tests of the extensions.
 if get_option('b_sanitize') == 'none'
   test('dev', python3, args: files('test_dev.py'), suite: ['unit', 'slow'], timeout: 120)
-  if has_every_extension # the list has their commands and headers, too
-    test(
-      'surface',
-      python3,
-      args: [files('releases/surface.py'), meson.project_build_root()],
-      depends: lockstep_exe,
-      suite: 'unit',
-    )
-  endif
+  test(
+    'surface',
+    python3,
+    args: [files('releases/surface.py'), meson.project_build_root()] + (has_every_extension ? [] : ['--partial']),
+    depends: lockstep_exe,
+    suite: 'unit',
+  )
   test('version', python3, args: files('../tools/dist/version.py'), suite: 'unit')
   if get_option('unity') == 'off'
     test(

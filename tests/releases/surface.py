@@ -6,6 +6,7 @@ which has a file for each kind of line.
     surface.py BUILD            fails if the list is out of date, or if a line has disappeared that the changelog does
                                 not name
     surface.py BUILD --update   writes the list, unless such a line has disappeared
+    surface.py BUILD --partial  for a tree that lacks an extension: fails only if a line is not in the list
 
 A line is `KIND NAME`, or `KIND NAME = DETAILS`. The changelog names a line by `NAME`, with the backticks.
 """
@@ -105,7 +106,7 @@ def generate(build):
         *command_line(build / "lockstep"),
         *metrics(),
         *protobuf("protobuf", sorted((TREE / "proto/lockstep/v1").glob("*.proto"))),
-        *protobuf("protobuf", [TREE / "extensions/sql/machine/sql.proto"]),
+        *(line for file in TREE.glob("extensions/sql/machine/sql.proto") for line in protobuf("protobuf", [file])),
         *protobuf("json", [TREE / "cli/output.proto"]),
         *c_symbols(),
         *cpp_symbols(),
@@ -141,7 +142,16 @@ def main():
     assert unannounced(
         {"flag a --b", "c x = 1", "c y"}, {"c x = 2"}, "`a --b` is gone; `y` too, and x has changed"
     ) == ["c x = 1"]
-    now, (before, changes) = generate(pathlib.Path(sys.argv[1])), promised()
+    now = generate(pathlib.Path(sys.argv[1]))
+
+    # The list does not say which lines are an extension's, so only the whole tree shows that a line has disappeared.
+    if "--partial" in sys.argv:
+        if unlisted := sorted(now - listed()):
+            sys.exit("These lines are not listed; run ./dev surface with all extensions:\n  " + "\n  ".join(unlisted))
+        print(f"surface: {len(now)} of {len(listed())} lines")
+        return
+
+    before, changes = promised()
     if gone := unannounced(before, now, changes):
         sys.exit(
             "These lines have disappeared. Bring each back, or name it in CHANGELOG.md as `NAME`, "
