@@ -20,7 +20,7 @@ struct memory {
     unsigned files;
 };
 
-/* A disk whose only file is the struct memory in its context. */
+/* A disk with a single file: the struct memory in the context. */
 static int open_memory(void *context, const char *path, int flags, struct disk_file **ret)
 {
     (void)path;

@@ -38,7 +38,7 @@ static bool note_says(struct note note, const char *text)
     return note.text.count == strlen(text) && memcmp(note.text.at, text, note.text.count) == 0;
 }
 
-/* Write a note whose text repeats the digits 0 to 9. */
+/* Write a note that repeats the digits 0 to 9. */
 static void note_write(struct lockstep_call *call, size_t text_bytes, uint64_t number)
 {
     uint8_t bytes[4000];

@@ -194,7 +194,7 @@ static void leader_judge(struct member *m)
     }
 }
 
-/* query_take() and R5. A read whose index is after the skip cannot show the command. */
+/* query_take() and R5. A read with an index after the skip cannot show the command. */
 static void leader_give_indexes(struct world *w, unsigned a)
 {
     const struct member *m = &w->members[a];

@@ -673,7 +673,7 @@ static void call_ended(void *context, const struct lockstep_result *result)
     *(int *)context = result->error;
 }
 
-/* Make an RPC whose request is one short string, and return its error. */
+/* Make an RPC with one short string as the request, and return its error. */
 static int call_with_text(struct lockstep_client *client, enum rpc rpc, const char *text)
 {
     char request[32];

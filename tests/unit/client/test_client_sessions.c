@@ -141,7 +141,7 @@ TEST(a_key_ages_while_the_host_is_suspended) /* C2 */
     ck_assert_ptr_nonnull(strstr(result.text, "may forget its key"));
 }
 
-/* A message whose reply is deferred; valid until the next call. */
+/* A message with a deferred reply; valid until the next call. */
 static struct lockstep_proposal deferred(const char *address)
 {
     static char bytes[64];

@@ -149,7 +149,7 @@ TEST(writes_past_the_cache_arrive_whole_from_any_memory)
     open_new("f");
     disk->bypass_cache(file);
     ck_assert_int_eq(disk->pwritev(file, parts, 3, PAGE), 0);
-    write_text("hello", PAGE + BYTES); /* as on a disk whose sectors are larger than a page */
+    write_text("hello", PAGE + BYTES); /* as on a disk with sectors larger than a page */
     ck_assert_int_eq(disk->flush(file, false), 0);
     disk->close(file);
     ck_assert_int_eq(disk->open(disk->context, path_of("f"), DISK_READ_ONLY, &file), 0);

@@ -358,7 +358,7 @@ TEST(a_pause_takes_its_time_and_says_when_the_threads_end)
     diagnostics_close(log);
 }
 
-/* A node whose every iteration has something for the journal. */
+/* A node that has something for the journal in every iteration. */
 struct writes {
     struct loop *loop;
     pthread_t first_thread;

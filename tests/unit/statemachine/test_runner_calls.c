@@ -27,7 +27,7 @@ static void finish(void)
 
 TEST_FIXTURE(begin, finish);
 
-/* Commit a call whose request has the number 1. */
+/* Commit a call with the number 1 in the request. */
 static void commit_call(const char *path)
 {
     uint8_t payload[128];

@@ -469,7 +469,7 @@ struct memory {
 
 static int error_at_the_end; /* of a read after the last byte */
 
-/* A disk whose only file is the struct memory in its context. */
+/* A disk with a single file: the struct memory in the context. */
 static int open_memory(void *context, const char *name, int flags, struct disk_file **ret)
 {
     (void)name;

@@ -201,7 +201,7 @@ TEST(each_request_is_asked_for_its_body_once)
     close(fd);
 }
 
-/* Send a request whose body has 512 KiB, in chunks. */
+/* Send a request with a body of 512 KiB, in chunks. */
 static int begin_long(void)
 {
     static char chunk[6 + 4096 + 3] = "1000\r\n";

@@ -29,7 +29,7 @@ static void finish(void)
 
 TEST_FIXTURE(begin, finish);
 
-/* Add commands with one event each, whose name is this byte. */
+/* Add commands with one event each. This byte is the event's name. */
 static void add_named_events(unsigned count, uint8_t name)
 {
     static uint8_t bytes[EVENT_BYTES];

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_repair.c - whole nodes whose journal or log is corrupt: entries come back from the others (J7, T53, T54). */
+/* test_repair.c - whole nodes with a corrupt journal or log: entries come back from the others (J7, T53, T54). */
 #include <stdio.h>
 #include <string.h>
 
