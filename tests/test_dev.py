@@ -17,7 +17,7 @@ import time
 import unittest
 
 DEV = pathlib.Path(__file__).resolve().parent.parent / "dev"
-MODULES = DEV.parent / "tools/dev"
+HAS_ETCD = (DEV.parent / "extensions/etcd").exists()
 BUDGET = DEV.parent / "tests/budget.py"
 TIMED = DEV.parent / "tests/timed"
 REAL_TOOLS = (
@@ -25,6 +25,7 @@ REAL_TOOLS = (
     "bash",
     "cat",
     "cmp",
+    "comm",
     "cp",
     "cut",
     "dirname",
@@ -41,7 +42,9 @@ REAL_TOOLS = (
     "sed",
     "seq",
     "sleep",
+    "sort",
     "tail",
+    "tar",
     "xargs",
 )
 MESON = """echo "meson $*" >>calls
@@ -60,10 +63,11 @@ class FakeHost(unittest.TestCase):
 
         shutil.copy(DEV, self.tree)
         shutil.copytree(DEV.parent / "tools", self.tree / "tools")
-        for script in DEV.parent.glob("extensions/*/dev.sh"):
-            copy = self.tree / script.relative_to(DEV.parent)
-            copy.parent.mkdir(parents=True)
-            shutil.copy(script, copy)
+        for file in DEV.parent.glob("extensions/*/de*.*"):  # dev.sh and dependencies.txt
+            copy = self.tree / file.relative_to(DEV.parent)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(file, copy)
+        (self.tree / "extensions/typescript").mkdir(parents=True, exist_ok=True)
 
         # These two absolute paths must not lead to the real host.
         for script in self.tree.glob("tools/dev/*.sh"):
@@ -80,8 +84,9 @@ class FakeHost(unittest.TestCase):
         (self.tree / "tests/times.json").write_text("{}")
         for tool in REAL_TOOLS:
             (self.tree / "bin" / tool).symlink_to(shutil.which(tool))
-        for tool in re.findall(r"(?m) command +([\w.+-]+)$", (MODULES / "dependencies.txt").read_text()):
-            self.fake_tool(tool, "")
+        for table in self.tree.rglob("dependencies.txt"):
+            for tool in re.findall(r"(?m) command +([\w.+-]+)$", table.read_text()):
+                self.fake_tool(tool, "")
         self.fake_tool("python3", f'exec {sys.executable} "$@"')
         self.fake_tool("system-python", "")
         self.fake_tool("meson", MESON)
@@ -140,8 +145,7 @@ class Dev(FakeHost):
         self.assertIn("-Dtypescript=enabled", self.options("test"))
 
     def test_a_build_without_sqlite_still_has_the_engine(self):
-        table = self.tree / "tools/dev/dependencies.txt"
-        table.write_text(re.sub(r"libsqlite3-dev +deb", "libsqlite3-dev command absent", table.read_text()))
+        (self.tree / "extensions/typescript/dependencies.txt").write_text("sql libsqlite3-dev command absent\n")
         self.assertIn("this build has no SQL", self.dev("build")[1])
         self.assertIn("-Dtypescript=enabled", self.calls())
 
@@ -212,6 +216,16 @@ class Dev(FakeHost):
         )
         self.assertIn("false\n    last words\n", done.stdout)
         self.assertIn("failed: false\ndev: failed: exit\n4 passed, 2 failed\n", done.stdout)
+
+    def test_a_build_is_configured_again_when_an_extension_is_added(self):
+        self.dev("build")
+        (self.tree / "build/build.ninja").touch()
+        self.dev("build")
+        self.assertNotIn("meson setup", self.calls())
+
+        (self.tree / "extensions/new").mkdir()
+        self.dev("build")
+        self.assertIn("meson setup --reconfigure", self.calls())
 
     def test_an_interrupted_setup_starts_again_from_scratch(self):
         (self.tree / "build/meson-private").mkdir(parents=True)
@@ -366,6 +380,19 @@ class Apt(FakeHost):
             self.assertIn("continuing without libisal-dev", output)
             self.assertNotIn("apt-get", self.calls())
 
+    def test_nothing_is_installed_or_downloaded_for_a_missing_extension(self):
+        packages = "wasi-libc libclang-rt-dev-wasm32 libsqlite3-dev"
+        self.host(missing=packages, offered=packages)
+        (self.tree / "extensions/typescript/dependencies.txt").write_text("test wasi-libc deb\n")
+        self.dev("test", results=[PASSED])
+        self.assertRegex(self.calls(), "apt-get install .*wasi-libc")
+
+        shutil.rmtree(self.tree / "extensions")
+        for command in ("demo", "build", "test"):
+            self.dev(command, results=[PASSED])
+            self.assertIn("meson setup", self.calls())
+            self.assertNotRegex(self.calls(), "apt-get|download")
+
     def test_sudo_is_never_allowed_to_ask_for_a_password(self):
         self.host(missing="llhttp", offered="node-llhttp")
         self.fake_tool("id", "echo 1000")
@@ -390,10 +417,11 @@ class EquippedHost(FakeHost):
         self.fake_tool("id", "echo 0")
         self.fake_tool("df", "echo 1000000")
         self.fake_tool("nproc", "echo 2")
-        (self.tree / "tools/dev/dependencies.txt").write_text("")  # probing the packages would take most of the time
+        for table in self.tree.rglob("dependencies.txt"):
+            table.write_text("")  # probing the packages would take most of the time
 
         # Both test runners leave the given results in each build directory.
-        results = "for b in build build/asan build/tsan build/O2; do mkdir -p $b/meson-logs"
+        results = "for b in build build/core/build build/asan build/tsan build/O2; do mkdir -p $b/meson-logs"
         results += "; cat results >$b/meson-logs/testlog-timed.json; done"
         self.fake_tool("meson", f"{record}; {results}")
         self.fake_tool(
@@ -410,6 +438,17 @@ class EquippedHost(FakeHost):
         # A suite runs other commands of ./dev as programs.
         (self.tree / "dev").rename(self.tree / "real-dev")
         self.fake_tool("../dev", f'case $1 in test | help) exec {self.tree}/real-dev "$@" ;; esac; {record}')
+
+        # In the copy of the suite core, ./dev only records its arguments and the extensions.
+        self.fake_tool("copied-dev", 'echo "copy: $* with" build/core/extensions/*/ >>calls')
+        self.fake_tool(
+            "git",
+            """case $* in
+            clone*) mkdir -p build/core; cp bin/copied-dev build/core/dev ;;
+            ls-files*.) find extensions tests results -type f -print0 ;;
+            ls-files*) find extensions -type f -print0 ;;
+            esac""",
+        )
 
 
 class PartsOfCi(EquippedHost):
@@ -451,19 +490,31 @@ class ExtendedSuites(EquippedHost):
     def test_the_weekly_workflow_and_the_help_name_every_suite_and_each_can_run(self):
         suites = self.dev("test", "long", "unknown")[1].partition("choose from:")[2].split()
         workflow = (DEV.parent / ".github/workflows/test.yml").read_text()
+        absent = [] if HAS_ETCD else ["etcd"]
 
-        self.assertEqual(re.search(r"suite: \[(.*)\]", workflow)[1].split(", "), suites)
+        self.assertEqual(re.search(r"suite: \[(.*)\]", workflow)[1].split(", "), suites + absent)
         self.assertEqual(re.findall(r"(?m)^ {6}(\w+)", self.dev("help")[1]), suites)
         self.assertNotIn("command not found", self.long(CI="true"))
 
         # The workflow installs micromamba for exactly the suites that need it.
         (self.tree / "bin/micromamba").unlink()
-        in_need = {
-            suite
-            for suite in ("endurance", "etcd", "packages", "platforms")
-            if "install micromamba" in self.long(suite)
-        }
-        self.assertEqual(set(re.findall(r"matrix.suite == '(\w+)'", workflow)), in_need)
+        candidates = {"endurance", "etcd", "packages", "platforms", "tools"}.intersection(suites)
+        in_need = [suite for suite in candidates if "install micromamba" in self.long(suite)]
+        self.assertEqual(set(re.findall(r"matrix.suite == '(\w+)'", workflow)), {*in_need, *absent})
+
+    def test_the_suite_core_removes_all_extensions_and_then_each_alone(self):
+        shutil.rmtree(self.tree / "extensions")
+        for name in ("b", "a"):
+            (self.tree / "extensions" / name).mkdir(parents=True)
+            (self.tree / "extensions" / name / "dev.sh").write_text(f"short_system_test+=([{name}]=system_{name})\n")
+        self.fake_tool("ninja", f'echo "copy: ninja with" extensions/*/ >>{self.tree}/calls')
+
+        self.long("core")
+        self.assertEqual(
+            re.findall(r"copy: (.*) with .*extensions/(.*)/", self.calls()),
+            [("demo", "*"), ("test", "*"), ("test system", "*"), ("ninja", "b"), ("ninja", "a")],
+        )
+        self.assertEqual(re.findall(r"system_work (.*)", self.calls()), ["system_b", "system_a"])
 
     def test_a_second_run_on_the_host_waits_for_the_first(self):
         (self.tree / "results").touch()
@@ -485,9 +536,11 @@ class ExtendedSuites(EquippedHost):
         self.assertEqual(self.dev("test", "long", "endurance")[0], 0)
 
     def test_a_part_that_the_host_cannot_run_is_skipped_and_the_others_run(self):
-        self.assertRegex(self.long("etcd", LOCKSTEP_OBJECTS_MB="1000000000"), "skipped: a large Kubernetes.* memory")
-        self.assertIn("test_etcd_kubernetes.py", self.calls())
-        self.assertNotIn("test_etcd_large.py", self.calls())
+        if HAS_ETCD:
+            output = self.long("etcd", LOCKSTEP_OBJECTS_MB="1000000000")
+            self.assertRegex(output, "skipped: a large Kubernetes.* memory")
+            self.assertIn("test_etcd_kubernetes.py", self.calls())
+            self.assertNotIn("test_etcd_large.py", self.calls())
 
         self.fake_tool("df", "echo 1000")
         self.assertRegex(self.long("endurance"), "skipped: a state of .* disk space")
@@ -500,6 +553,10 @@ class ExtendedSuites(EquippedHost):
         )
 
     def test_the_parts_of_seeds_share_the_time_budget(self):
+        shutil.rmtree(self.tree / "extensions")
+        (self.tree / "extensions/a").mkdir(parents=True)
+        (self.tree / "extensions/a/dev.sh").write_text("simulated_upgrades+=(seventh=path)\n")
+
         # The other parts take no time here, so the simulations get all of it.
         for minutes, simulations in ((1, [1]), (4, [2, 1, 1]), (30, [10, 4, 4, 3, 3, 3, 3])):
             output = self.long("seeds", "--minutes", str(minutes))

@@ -91,16 +91,16 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [seeds, soak, stalls, endurance, sanitizers, mutants, upgrade, packages, platforms, etcd]
+        suite: [seeds, soak, stalls, endurance, sanitizers, mutants, upgrade, packages, platforms, tools, core, etcd]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev
     steps:
       - *git
       - *checkout
-      - if: matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'packages'
+      - if: matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'packages' || matrix.suite == 'tools'
         run: apt-get install -y -q --no-install-recommends bzip2 curl
-      - if: matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'packages'
+      - if: matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'packages' || matrix.suite == 'tools'
         uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -7,6 +7,9 @@ extension_help+='
   demo tickets [ARGS]      run the ticket shop, an example of entities, until Ctrl-C; ARGS go to "lockstep local"
   shards [ARGS]            model-check two buckets that move between shards and exchange messages'
 
+simulated_upgrades+=("entities=extensions/entities/tests/model/sim/accounts")
+short_system_test+=([entities]=system_entities_commands)
+
 # The shop runs from a copy, so that npm writes nothing into the sources.
 demo_tickets() {
     build

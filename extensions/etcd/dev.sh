@@ -5,11 +5,12 @@
 
 extension_help+='
   test long etcd           an extended suite:
-      etcd                   etcd-api compared with real etcd, and under faults; published gRPC services; the benchmarks
+      etcd                   etcd-api compared with real etcd, and under faults
                              Kubernetes, kubeadm, Patroni, Traefik and grpcurl (needs micromamba)
                              Kubernetes with 1.5 GB of objects (needs micromamba and 20 GiB of memory)'
 
 long_suites+=(etcd)
+short_system_test+=([etcd]=system_etcd_clients)
 system_test_preparations+=(unpack_etcd)
 
 unpack_etcd() { check "etcd: Debian's package, unpacked" system_python -m harness.etcd; }
@@ -24,13 +25,10 @@ check_beside_etcd() {
 
 check_other_programs() {
     local large="a large Kubernetes, moved to etcd and back"
-    check "services of Dapr, Google and gRPC (npm's registry)" system_python tests/system/test_published.py
-
     has_micromamba "Kubernetes, Patroni, Traefik and grpcurl" || return 0
     ensure programs postgres
     check "Kubernetes, Traefik and grpcurl: from conda-forge" system_python -m harness.conda || return
     check "grpcurl, Traefik and Patroni" system_python extensions/etcd/tests/system/test_etcd_programs.py
-    check "docs/service.md, with grpcurl" system_python tests/system/test_guide.py ServiceWithGrpcurl
     check "Kubernetes and kubeadm" system_python extensions/etcd/tests/system/test_etcd_kubernetes.py
 
     has_memory "$large" $((20 * 1024 * ${LOCKSTEP_OBJECTS_MB:-1500} / 1500)) || return 0
@@ -44,6 +42,5 @@ long_etcd() {
 
     check "etcd 3.4 and 3.5: Debian's packages, unpacked" system_python -m harness.etcd 3.4 3.5
     check_beside_etcd
-    check "every benchmark, briefly" system_python tests/system/test_benchmarks.py
     check_other_programs
 }

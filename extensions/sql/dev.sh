@@ -7,3 +7,4 @@ extension_help+='
   bench sql [ARGS]         compare the state machine sql with SQLite and dqlite'
 
 bench_packages+=([sql]="typescript dqlite")
+short_system_test+=([sql]=system_sql_data)

@@ -10,6 +10,8 @@ system_test_preparations+=(install_typescript_packages)
 
 install_typescript_packages() { check "npm packages of the tests in TypeScript" system_python -m harness.typescript; }
 
+short_system_test+=([typescript]=system_typescript_cluster)
+
 demo_rooms() {
     ensure build typescript node
     build lockstep

@@ -326,7 +326,7 @@ class Service(GuideCase):
 
 
 class ServiceWithGrpcurl(Service):
-    """For `./dev test long etcd`."""
+    """For `./dev test long tools`."""
 
     left_out = ()
 

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 # The build directories and their compiler options.
 
-# configure DIRECTORY CC OPTIONS...: runs meson setup, and again if the options or the optional packages have changed
+# configure DIRECTORY CC OPTIONS...: runs meson setup, and again if the options, the optional packages or the
+# extensions have changed. meson itself does not notice an extension that is added.
 configure() {
     local directory=$1 compiler=$2
     shift 2
@@ -18,14 +19,16 @@ configure() {
         set -- "$@" -Dtypescript=disabled
     fi
 
+    local extensions=(extensions/*/)
+    local setup_key="$* $omitted ${extensions[*]}"
     if [ ! -f "$directory/build.ninja" ]; then
         # After an interrupted setup, meson would consider the directory configured, and write no build.ninja.
         rm -f "$directory/meson-private/coredata.dat"
         CC=$compiler CXX=${compiler/gcc/g}++ meson setup "$@" "$directory" || return
-    elif [ "$(cat "$directory/dev-options" 2>/dev/null)" != "$* $omitted" ]; then
+    elif [ "$(cat "$directory/dev-options" 2>/dev/null)" != "$setup_key" ]; then
         meson setup --reconfigure "$@" "$directory" || return # `meson configure` would not know a new option
     fi
-    printf '%s\n' "$* $omitted" >"$directory/dev-options"
+    printf '%s\n' "$setup_key" >"$directory/dev-options"
 }
 
 # make DIRECTORY CC OPTIONS...: the main build is in build/; each other build has a subdirectory there
@@ -91,7 +94,9 @@ prefer_typescript() {
     [ -z "$(missing js)" ] || return 0
     prefer "this build has no SQL" sql
 
-    if logged "download the TypeScript engine's sources" meson subprojects download; then
+    local downloads=(musl)
+    if [ -d extensions/typescript ]; then downloads+=(quickjs); fi
+    if logged "download the TypeScript engine's sources" meson subprojects download "${downloads[@]}"; then
         wants_typescript=true
     else
         say "$consequence; see $log and subprojects/README.md"

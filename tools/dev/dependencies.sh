@@ -23,13 +23,21 @@ is_installed() {
     esac
 } >/dev/null 2>&1
 
+# Prints the rows of the core, and of the extensions that this tree has.
+package_rows() {
+    local table
+    for table in tools/dev/dependencies.txt extensions/*/dependencies.txt; do
+        if [ -f "$table" ]; then cat "$table"; fi
+    done
+}
+
 # missing GROUP...: prints the rows of these groups whose packages are not installed, without the first column
 missing() {
     local groups package probe argument
     while read -r groups package probe argument; do
         [[ $groups == [a-z]* && " $* " =~ \ (${groups//,/|})\  ]] || continue
         is_installed "$package" "$probe" "$argument" || printf '%s %s %s\n' "$package" "$probe" "$argument"
-    done <tools/dev/dependencies.txt
+    done < <(package_rows)
 }
 
 # as_root COMMAND...: runs the command as root, or fails if that would need a password

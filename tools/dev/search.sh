@@ -52,13 +52,25 @@ same_runs() {
     tests/model/sim/same.sh "$1" build/O2 build/gcc-O0 build/clang build/clang-O0
 }
 
+# The state machines that the simulator upgrades between PATH1.so and PATH2.so, as "DESCRIPTION=PATH".
+simulated_upgrades=("timers and jobs=tests/model/sim/locks" "backfills=tests/model/sim/backfill")
+
+# Prints the build targets of the simulator and its state machines.
+simulator_targets() {
+    local upgrade
+    printf '%s\n' kit/sim/lockstep-sim kv.so counter.so
+    for upgrade in "${simulated_upgrades[@]}"; do printf '%s\n' "${upgrade#*=}"{1,2}.so; done
+}
+
 sim() {
+    local targets
     if [ "${1:-}" = --same ]; then
         same_runs "${2:-}"
         return
     fi
 
-    build_optimised kit/sim/lockstep-sim tests/model/sim/{accounts,locks}{1,2}.so kv.so
+    mapfile -t targets < <(simulator_targets)
+    build_optimised "${targets[@]}"
     exec build/O2/kit/sim/lockstep-sim --machine build/O2/kv.so "$@"
 }
 

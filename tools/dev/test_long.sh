@@ -4,7 +4,7 @@
 #
 # The weekly workflow gives each suite 90 minutes on two cores, so its checks may take 75 and its builds the rest.
 
-long_suites=(seeds soak stalls endurance sanitizers mutants upgrade packages platforms)
+long_suites=(seeds soak stalls endurance sanitizers mutants upgrade packages platforms tools core)
 randomised_suites=(seeds soak stalls endurance sanitizers) # these accept --minutes
 
 minutes='' # the value of --minutes; empty means the full length
@@ -69,12 +69,12 @@ simulate() {
 }
 
 long_seeds() {
-    local budget end minutes_left seed=$SRANDOM machines=build/O2/tests/model/sim
+    local budget end minutes_left seed=$SRANDOM targets upgrade machine
     local total=${minutes:-$full_minutes} outside_system=(--no-suite system --no-suite extended)
     ensure build test
     built || return
-    check "build/O2: gcc" compile_optimised kit/sim/lockstep-sim kv.so counter.so \
-        tests/model/sim/{accounts,backfill,locks}{1,2}.so || return
+    mapfile -t targets < <(simulator_targets)
+    check "build/O2: gcc" compile_optimised "${targets[@]}" || return
     end=$((SECONDS + 60 * total))
 
     set_budget 15
@@ -90,11 +90,13 @@ long_seeds() {
     # kv gets a third of the remaining time, and the others share the rest equally.
     minutes_left=$(minutes_until "$end")
     simulate "kv" 3 --machine build/O2/kv.so
-    simulate "entities" 6 --machine "$machines/accounts1.so" --second "$machines/accounts2.so"
-    simulate "timers and jobs" 5 --machine "$machines/locks1.so" --second "$machines/locks2.so"
-    simulate "slow hosts" 4 --machine build/O2/kv.so --slow
-    simulate "sustained load" 3 --machine build/O2/kv.so --sustained
-    simulate "backfills" 2 --machine "$machines/backfill1.so" --second "$machines/backfill2.so"
+    local others=$((${#simulated_upgrades[@]} + 3))
+    for upgrade in "${simulated_upgrades[@]}"; do
+        machine=build/O2/${upgrade#*=}
+        simulate "${upgrade%%=*}" $((others--)) --machine "${machine}1.so" --second "${machine}2.so"
+    done
+    simulate "slow hosts" 3 --machine build/O2/kv.so --slow
+    simulate "sustained load" 2 --machine build/O2/kv.so --sustained
     simulate "a plain state machine" 1 --machine build/O2/counter.so
 }
 
@@ -224,6 +226,90 @@ long_platforms() {
 
     ensure sanitize # for clang
     check "sim: the same runs with gcc and clang, -O2 and -O0" ./dev sim --same 50
+}
+
+long_tools() {
+    local -x LOCKSTEP_FULL=1
+    local guide="docs/service.md, with grpcurl"
+    ensure build test typescript node system
+    built || return
+
+    check "every benchmark, briefly" system_python tests/system/test_benchmarks.py
+    check "services of Dapr, Google and gRPC (npm's registry)" system_python tests/system/test_published.py
+
+    has_micromamba "$guide" || return 0
+    check "grpcurl: from conda-forge" system_python -m harness.conda || return
+    check "$guide" system_python tests/system/test_guide.py ServiceWithGrpcurl
+}
+
+# ---- the suite core: a copy of the tree, without some or all extensions ----
+
+core_copy=build/core
+
+# Each extension names one of its system tests, which shows that it works without each of the others.
+declare -A short_system_test=()
+
+in_copy() (cd "$core_copy" && "$@")
+
+# copy_sources PATH: copies the files that are or would be committed. They keep their times, so that the copy's build
+# directory stays valid.
+copy_sources() {
+    git ls-files -z --cached --others --exclude-standard "$1" |
+        tar --create --null --ignore-failed-read --files-from - | tar --extract --directory "$core_copy"
+}
+
+# The copy has the history, too, because some tests look at the commits of releases.
+copy_without_extensions() {
+    rm -rf "$core_copy" &&
+        git clone --shared --no-checkout . "$core_copy" &&
+        git -C "$core_copy" read-tree HEAD &&
+        copy_sources . &&
+        rm -rf "$core_copy/extensions" || return
+
+    # This saves the downloads for TypeScript and SQL.
+    if [ -d subprojects/packagecache ]; then cp -rL subprojects/packagecache "$core_copy/subprojects"; fi
+}
+
+# compile_copy_without EXTENSION
+compile_copy_without() {
+    copy_sources extensions && rm -r "$core_copy/extensions/$1" && in_copy compile_quick enabled
+}
+
+# Prints the names of the tests that `./dev test` runs in the copy.
+quick_tests_of_copy() {
+    meson test -C "$core_copy/build" --no-rebuild --setup quick --list | sed 's/.*[ :]//' | sort
+}
+
+# check_without EXTENSION CORE_TESTS
+# The core's quick tests have passed alone, and most of them link nothing of an extension. So only those that depend on
+# the commands and files of extensions are repeated.
+check_without() {
+    local removed=$1 other tests
+    local -x LOCKSTEP_SHORT=1
+
+    check "without $removed: build" compile_copy_without "$removed" || return
+    check "without $removed: include table" in_copy lint_c
+    check "without $removed: Markdown links" in_copy lint_markdown
+
+    mapfile -t tests < <(quick_tests_of_copy | comm -23 - <(echo "$2"))
+    for other in "${!short_system_test[@]}"; do
+        if [ "$other" != "$removed" ]; then tests+=("${short_system_test[$other]}"); fi
+    done
+    title="without $removed" suites "$core_copy/build" "$jobs" cli_program surface version system_work "${tests[@]}"
+}
+
+long_core() {
+    local core_tests extension
+    ensure build test typescript node system
+
+    check "copy the tree without extensions" copy_without_extensions || return
+    check "core: ./dev demo" "$core_copy/dev" demo || return
+    check "core: ./dev test" "$core_copy/dev" test
+    core_tests=$(quick_tests_of_copy)
+    check "core: ./dev test system" "$core_copy/dev" test system
+
+    # In alphabetical order, typescript is removed last, so that its engine is compiled only once.
+    for extension in $(printf '%s\n' "${!short_system_test[@]}" | sort); do check_without "$extension" "$core_tests"; done
 }
 
 # Extended suites that share a host starve each other and then miss deadlines. So all checkouts and users share one

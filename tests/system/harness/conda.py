@@ -19,7 +19,7 @@ FOLDER = settings.BUILD / "tests" / "system" / "conda"
 
 def program(name):
     path = FOLDER / "bin" / name
-    assert path.exists(), f"{name} is missing; ./dev test long endurance, etcd or packages installs it"
+    assert path.exists(), f"{name} is missing; ./dev test long endurance, tools or packages installs it"
     return path
 
 
