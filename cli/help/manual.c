@@ -73,6 +73,8 @@ static void roff_begin(const char *title, const char *summary)
 static void manual_flags(const struct cli_flag *flags)
 {
     for (; flags != NULL && flags->name != NULL; flags++) {
+        if (flags->text == NULL) continue; /* the flag's extension is missing */
+
         char name[64];
         snprintf(name, sizeof name, "--%s", flags->name);
         roff_item(name, flags->value, flags->text);
