@@ -107,7 +107,8 @@ class Runtime(SqlCase):
         flags = ["--globalize-symbol=engine_steps", "--globalize-symbol=heap_used_bytes"]
         subprocess.run(["objcopy", *flags, settings.BUILD / "extensions/sql/sql.o", self.file("sql.o")], check=True)
         source = settings.SOURCE / "extensions/sql/tests/system/sql_probe.c"
-        return build(source, self.file("probe.so"), self.file("sql.o"), "-Wl,-Bsymbolic,--no-as-needed", "-lm")
+        flags = [f"-I{settings.SOURCE}/extensions/sql/include", "-Wl,-Bsymbolic,--no-as-needed", "-lm"]
+        return build(source, self.file("probe.so"), self.file("sql.o"), *flags)
 
     def random_commands(self, count):
         for _ in range(count):
