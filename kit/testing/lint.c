@@ -143,15 +143,20 @@ static void lint_add_symbol(struct lint *lint, enum hazard hazard, const char *s
 }
 
 /* A shared library can change while the plugin's SHA-256 stays the same. Language runtimes are not reported,
- * nor is the runtime of a sanitizer, which cannot be linked statically into a plugin. */
+ * nor is the runtime of a sanitizer, which cannot be linked statically into a plugin.
+ *
+ * Each release of protobuf, and of the Abseil that it needs, has a file name of its own. A node with another release
+ * therefore cannot load the plugin, and the dry run rejects the upgrade. */
 static void lint_add_libraries(struct lint *lint, const struct version_file *file)
 {
     static const char other_runtimes[] = "libprotobuf-c.so.1 lib[alt]san.so* libubsan.so* libclang_rt.*";
+    static const char named_by_release[] = "libprotobuf.so.* libprotobuf-lite.so.* libabsl_*.so.*";
     struct elf_name library;
 
     for (unsigned i = 0; elf_needed_library(file, i, &library); i++) {
         bool is_runtime = linkage_is_runtime_library(library.text) || symbol_is_among(library.text, other_runtimes);
-        if (!is_runtime) lint_add(lint, HAZARD_LIBRARY, library.text);
+        if (!is_runtime && !symbol_is_among(library.text, named_by_release))
+            lint_add(lint, HAZARD_LIBRARY, library.text);
     }
 }
 

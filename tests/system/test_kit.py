@@ -485,8 +485,6 @@ class StarterCase(KitCase):
 
 
 class Starters(StarterCase):
-    service_diagnostics = []
-
     def test_a_new_managed_machine_builds_passes_and_runs(self):
         self.assertEqual(
             self.follow("hall", "hold 7 for ada\nhold 7 for bob\n? list\n+ 10s\n? list\n"),
@@ -517,7 +515,7 @@ class Starters(StarterCase):
         out = self.machine("test my_shop.so my_shop.txt --rounds 2 --simulate 2 --seed 1")
         self.assertRegex(out, r"2 seeds, 0 failed.*\n[1-9]\d* calls of the service were answered")
         report = json.loads(self.machine("check my_shop.so -o json"))
-        self.assertEqual([found["name"] for found in report["diagnostics"]], self.service_diagnostics)
+        self.assertEqual(report["diagnostics"], [])
         self.machine("run my_shop.so", 0, textwrap.dedent(script))
 
     def test_a_new_managed_service_builds_passes_and_runs(self):
@@ -561,7 +559,6 @@ class CppStarters(Starters):
     """Each C++ template behaves like its counterpart in C."""
 
     language_flag = "--cpp"
-    service_diagnostics = ["library"]  # libprotobuf
 
     def test_the_header_stores_loads_and_scans(self):
         for name in "notes.cpp", "notes.proto", "notes.txt":
@@ -575,6 +572,11 @@ class CppStarters(Starters):
         self.machine("test notes.so - --rounds 2 --length 20 --simulate 1 --seed 1", 0, lines)
 
         self.finds("notes.so -", "", "pointers", "an earlier call of Keep()", 2, lines='Keep {"key":"a"}\n')
+
+        # libprotobuf needs no warning, because a plugin does not load with another release.
+        other = re.sub(rb"(libprotobuf\.so\.)\d", rb"\g<1>0", self.file("notes.so").read_bytes())
+        self.file("other.so").write_bytes(other)
+        self.assertRegex(self.machine("check other.so", 2), r"libprotobuf\.so\.0.*\n *install that library")
 
     def test_the_table_of_the_plain_c_template_is_valid_cpp(self):
         self.machine("new sum --plain")
@@ -862,16 +864,10 @@ class Services(KitCase):
             static const lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
             LOCKSTEP_MANAGED("note", "1", .service = &service);""")
         self.machine("build note.cpp note.proto '--flags=-O0 -g0'")
-        warning = (
-            "warning: the state machine needs a shared library, which is outside the file's version (libprotobuf.so"
-        )
-        self.assertEqual(
-            [found["name"] for found in json.loads(self.machine("check note.so -o json"))["diagnostics"]], ["library"]
-        )
         self.machine("test note.so - --rounds 1", 0, 'Read\n= {"text":""}\n')
         self.file("next.so").write_bytes(self.file("note.so").read_bytes() + b"\n")
         node = self.cluster(nodes=1, machine=str(self.file("note.so"))).start().ready()
-        self.assertIn(warning, self.machine(f"upgrade next.so --to {node.client_endpoint}"))
+        self.assertNotIn("warning", self.machine(f"upgrade next.so --to {node.client_endpoint}"))
 
     def test_a_response_is_not_blamed_for_a_request_that_a_node_refuses(self):  # SV25
         self.build_changed(("c", "if (!account_name_is_valid(request->name))", "if (false)"))
