@@ -49,7 +49,7 @@ static int Follow(State state, const Position &request)
     }
 
     if (end < bounds.last())
-        return lockstep_continue(state, lockstep::Value(sent).bytes());
+        return state.resume(sent);
     return state.wait(sent, "outbox");
 }
 

@@ -166,8 +166,19 @@ struct Keys {
     bool reverse = false;        /* go from the last key to the first */
 };
 
+namespace detail
+{
+
+/* A copy of Keys. Temporaries in the head of a `for` loop are destroyed before its body runs. */
+struct OwnedKeys {
+    std::string prefix, from, to, after;
+    bool reverse;
+};
+
+} // namespace detail
+
 /* The result of State::scan(), for a `for` loop or std::views. The loop may put and delete. In a query that lockstep
- * interrupts, the loop ends early; see lockstep_should_return(). */
+ * interrupts, the loop ends early; see lockstep_should_return(). An iterator may outlive its Scan. */
 template <class T>
 class Scan
 {
@@ -183,7 +194,11 @@ public:
         using value_type = Pair;
         using difference_type = std::ptrdiff_t;
 
-        Iterator(lockstep_state *state, const lockstep_range &range) : state_(state), range_(range) { ++*this; }
+        Iterator(lockstep_state *state, const detail::OwnedKeys &keys) : state_(state), keys_(keys)
+        {
+            range_.key = bytes(keys_.after);
+            ++*this;
+        }
 
         Pair operator*() const
         {
@@ -193,6 +208,8 @@ public:
 
         Iterator &operator++()
         {
+            /* The strings move with the iterator, so their addresses cannot be kept. */
+            range_ = {bytes(keys_.prefix), bytes(keys_.from), bytes(keys_.to), keys_.reverse, range_.key, range_.value};
             has_pair_ = lockstep_next(state_, &range_);
             return *this;
         }
@@ -202,24 +219,23 @@ public:
 
     private:
         lockstep_state *state_;
-        lockstep_range range_;
+        detail::OwnedKeys keys_;
+        lockstep_range range_ = {};
         bool has_pair_ = false;
     };
 
-    /* The keys are copied, because temporaries in the head of a `for` loop are destroyed before its body runs. */
     Scan(lockstep_state *state, const Keys &keys)
-        : state_(state), prefix_(keys.prefix), from_(keys.from), to_(keys.to), after_(keys.after),
-          reverse_(keys.reverse)
+        : state_(state), keys_{std::string(keys.prefix), std::string(keys.from), std::string(keys.to),
+                               std::string(keys.after), keys.reverse}
     {
     }
 
-    Iterator begin() const { return {state_, {bytes(prefix_), bytes(from_), bytes(to_), reverse_, bytes(after_)}}; }
+    Iterator begin() const { return {state_, keys_}; }
     std::default_sentinel_t end() const { return {}; }
 
 private:
     lockstep_state *state_;
-    std::string prefix_, from_, to_, after_;
-    bool reverse_;
+    detail::OwnedKeys keys_;
 };
 
 /* --- managed state machines --- */
@@ -295,11 +311,15 @@ public:
         return lockstep_job(state_, queue, request.bytes());
     }
 
-    /* In a stream: the cursor that the previous step has left, or nullopt in a step with a new request. */
+    /* In a stream: whether this step has a new message of the client. Otherwise the request is empty. */
+    bool has_request() const { return state_->call->has_request; }
+
+    /* In a stream: the cursor that the previous step has left. A step with a request, such as the first, gets nullopt
+     * instead of an empty cursor. */
     template <class T = std::string_view>
     std::optional<T> cursor() const
     {
-        if (state_->call->has_request) return std::nullopt;
+        if (has_request() && state_->call->cursor.count == 0) return std::nullopt;
         return detail::load<T>(state_->call->cursor, "the cursor", "");
     }
 
@@ -315,6 +335,9 @@ public:
     {
         return lockstep_wait(state_, next_cursor.bytes(), bytes(prefix));
     }
+
+    /* In a stream: ask for another step immediately, as lockstep_continue() does. Returns 0. */
+    int resume(const Value &next_cursor) const { return lockstep_continue(state_, next_cursor.bytes()); }
 
 private:
     lockstep_state *state_;

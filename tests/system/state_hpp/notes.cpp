@@ -68,6 +68,35 @@ int List(lockstep::State state, const ListRequest &request)
     return state.reply(list);
 }
 
+// The iterator outlives its range, whose memory the second range reuses.
+int Second(lockstep::State state, const ListRequest &request)
+{
+    auto pair = state.scan({.prefix = request.name()}).begin();
+    const auto other = state.scan({.prefix = std::string(request.name().size(), '~')});
+
+    Note second;
+    if (pair != other.end() && ++pair != other.end()) second.set_key(std::string((*pair).key));
+    return state.reply(second);
+}
+
+int Sum(lockstep::State state, const Count &request)
+{
+    Count sum = state.cursor<Count>().value_or(Count());
+    if (!state.has_request()) return 0;
+
+    sum.set_count(sum.count() + request.count());
+    state.send(sum);
+    return state.resume(sum);
+}
+
+// The kit runs only the first step of a stream.
+int SumAgain(lockstep::State state, const Count &request)
+{
+    lockstep_call *step = static_cast<lockstep_state *>(state)->call;
+    step->cursor = step->request;
+    return Sum(state, request);
+}
+
 constexpr lockstep_method methods[] = {
     lockstep::command<Put>("/notes.v1.Notes/Put"),
     lockstep::command<PutText>("/notes.v1.Notes/PutText"),
@@ -75,6 +104,9 @@ constexpr lockstep_method methods[] = {
     lockstep::command<Keep>("/notes.v1.Notes/Keep"),
     lockstep::query<Get>("/notes.v1.Notes/Get"),
     lockstep::query<List>("/notes.v1.Notes/List"),
+    lockstep::query<Second>("/notes.v1.Notes/Second"),
+    lockstep::query<Sum>("/notes.v1.Notes/Sum"),
+    lockstep::query<SumAgain>("/notes.v1.Notes/SumAgain"),
 };
 
 constexpr unsigned char descriptors[] = {
