@@ -6,6 +6,7 @@ import json
 import pathlib
 import re
 import shlex
+import shutil
 import subprocess
 import threading
 import time
@@ -55,8 +56,10 @@ VARIANTS = (
 class Rendered(Case):
     """The parts of the chart for which the test's Kubernetes lacks the operators."""
 
+    chart = CHART
+
     def helm(self, values, file=None):
-        command = [conda.program("helm"), "template", "demo", CHART, "--values", "-", "--set", values]
+        command = [conda.program("helm"), "template", "demo", self.chart, "--values", "-", "--set", values]
         return process.run(command, stdin=json.dumps(file or {}).encode())
 
     def render(self, values, file=None):
@@ -133,6 +136,23 @@ class Rendered(Case):
                     pods.add(name)
 
         self.assertEqual(pods, {"demo", "demo-s2", "demo-ops", "demo-backup", "demo-init-1", "demo-restore-1"})
+
+    def test_the_hook_that_removes_members_uses_an_account_that_exists_before_the_upgrade(self):
+        # Without a cluster, `lookup` finds nothing. In this copy, the values describe the running StatefulSet.
+        self.chart = shutil.copytree(CHART, pathlib.Path(self.directory, "chart"))
+        template = self.chart / "templates/operator.yaml"
+        template.write_text(re.sub(r"\(lookup .*?\)\.spec", ".Values.running", template.read_text()))
+
+        for values, running_account, hook_account, new_account in (
+            ("serviceAccount.create=true", None, "default", "demo"),
+            ("serviceAccount.create=true,serviceAccount.name=new", "old", "old", "new"),
+            ("serviceAccount.name=yours", "old", "yours", "yours"),
+        ):
+            running = {"replicas": 5, "template": {"spec": {"serviceAccountName": running_account}}}
+            objects = self.render(f"nodes=3,{values}", {"running": running})
+
+            pods = [objects["Job", name]["spec"]["template"]["spec"] for name in ("demo-remove-1", "demo-init-1")]
+            self.assertEqual([pod["serviceAccountName"] for pod in pods], [hook_account, new_account])
 
     def test_common_labels_stay_out_of_the_fields_that_an_upgrade_cannot_change(self):
         plain = self.render("nodes=3")["StatefulSet", "demo"]["spec"]

@@ -57,19 +57,20 @@ app.kubernetes.io/name: lockstep, app.kubernetes.io/instance: {{ (first .).Relea
 {{ merge dict .Values.access (ternary (dict "relay" (list "monitor" "read" "write" "shard")) dict (gt (int .Values.shards) 1)) | toYaml }}
 {{- end }}
 
+{{/* Keys: root; account, which replaces the service account of the values. */}}
 {{- define "lockstep.pod" -}}
-{{ $account := .Values.serviceAccount | default dict -}}
+{{ $account := .root.Values.serviceAccount | default dict -}}
 automountServiceAccountToken: {{ $account.automount | default false }}
 {{- if or $account.create $account.name }}
-serviceAccountName: {{ $account.name | default .Release.Name | quote }}
+serviceAccountName: {{ .account | default $account.name | default .root.Release.Name | quote }}
 {{- end }}
-{{- with .Values.priorityClassName }}
+{{- with .root.Values.priorityClassName }}
 priorityClassName: {{ quote . }}
 {{- end }}
 enableServiceLinks: false # their variables would begin with LOCKSTEP_, like lockstep's settings
-imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-nodeSelector: {{ toJson .Values.nodeSelector }}
-tolerations: {{ toJson .Values.tolerations }}
+imagePullSecrets: {{ toJson .root.Values.imagePullSecrets }}
+nodeSelector: {{ toJson .root.Values.nodeSelector }}
+tolerations: {{ toJson .root.Values.tolerations }}
 securityContext:
   runAsNonRoot: true
   runAsUser: 10001
@@ -132,7 +133,7 @@ metadata:
   {{- $labels := print (include "lockstep.labels" (list .root .component)) `, lockstep-client: "true"` }}
   {{- include "lockstep.podMetadata" (dict "root" .root "labels" $labels) | indent 2 }}
 spec:
-  {{- include "lockstep.pod" .root | nindent 2 }}
+  {{- include "lockstep.pod" . | nindent 2 }}
   restartPolicy: {{ .restart | default "Always" }}
   terminationGracePeriodSeconds: {{ .claim | empty | ternary 1 30 }}
   {{- with include "lockstep.extraInit" (list .root $isJob) }}

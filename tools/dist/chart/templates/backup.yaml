@@ -49,7 +49,7 @@ spec:
     metadata:
       {{- include "lockstep.podMetadata" (dict "root" $ "labels" (include "lockstep.labels" (list $ "restore"))) | indent 6 }}
     spec:
-      {{- include "lockstep.pod" $ | nindent 6 }}
+      {{- include "lockstep.pod" (dict "root" $) | nindent 6 }}
       restartPolicy: Never
       {{- $extraInit := include "lockstep.extraInit" (list $ true) }}
       {{- if or $extraInit $.Values.restore.offsite }}

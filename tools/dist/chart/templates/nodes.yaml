@@ -84,7 +84,7 @@ spec:
       {{- $podLabels := print $labels `, lockstep-client: "true"` }}{{/* a shard's relay is a client of the other shards */}}
       {{- include "lockstep.podMetadata" (dict "root" $ "labels" $podLabels "annotations" (dict "checksum/settings" (sha256sum $settings))) | indent 6 }}
     spec:
-      {{- include "lockstep.pod" $ | nindent 6 }}
+      {{- include "lockstep.pod" (dict "root" $) | nindent 6 }}
       terminationGracePeriodSeconds: {{ $.Values.gracePeriodSeconds }}
       {{- if $.Values.onePodPerHost }}
       affinity:

@@ -29,5 +29,10 @@ spec:
   activeDeadlineSeconds: {{ eq $action "remove" | ternary 300 86400 }}
   template:
     {{- $command := concat $words (include "lockstep.shards" $ | splitList " ") }}
-    {{- include "lockstep.client" (merge (dict "component" $action "command" $command "restart" "OnFailure") $ops) | nindent 4 }}
+    {{- $pod := merge (dict "component" $action "command" $command "restart" "OnFailure") $ops }}
+    {{- /* A hook runs before this upgrade creates its service account, so it uses that of the running nodes. */}}
+    {{- if and (eq $action "remove") ($.Values.serviceAccount | default dict).create }}
+    {{- $_ := set $pod "account" ($running.template.spec.serviceAccountName | default "default") }}
+    {{- end }}
+    {{- include "lockstep.client" $pod | nindent 4 }}
 {{- end }}
