@@ -70,6 +70,9 @@ static void change_machine_log(struct api *api, const struct node_machine_reques
 static void change_machine_audit_upload(struct call *call, const struct node_machine_request *request,
                                         const struct node_machine_result *result)
 {
+    /* The node keeps the earlier chunks, and may still store the file. So this failure is not the upload's outcome. */
+    if (result->error != 0 && result->offset > 0) return;
+
     char key[sizeof call->connection->api->audit.upload.key];
     snprintf(key, sizeof key, "%s %s", version_hex(&request->id).text, request->client);
 

@@ -304,8 +304,13 @@ void audit_upload_call(struct audit_entry *call, const char *key, bool continues
     if (!audit_covers(call) || call->fields == NULL) return;
 
     /* This call stands for the earlier ones of the same upload, but must not hide another client or another file. */
-    if (strcmp(upload->key, key) == 0) buffer_clear(&upload->fields);
+    const bool is_held = buffer_count(&upload->fields) > 0 && strcmp(upload->key, key) == 0;
+    if (is_held) buffer_clear(&upload->fields);
     if (!continues) return;
+
+    /* A client that sends a byte now and then blocks all other uploads, and must not stay out of the record. */
+    if (is_held && upload->held_s >= AUDIT_UPLOAD_HELD_S) return;
+    if (!is_held) upload->held_s = 0;
     audit_upload_abandon(audit);
 
     /* Without memory, the call gets its own line. */
@@ -363,6 +368,7 @@ void audit_stop(struct audit *audit)
 
 void audit_tick(struct audit *audit)
 {
+    audit->upload.held_s++;
     if (++audit->upload.silent_s > AUDIT_UPLOAD_SILENCE_S) audit_upload_abandon(audit);
 
     if (audit->refusals_left + AUDIT_REFUSALS_PER_SECOND <= AUDIT_REFUSALS_BURST)

@@ -18,6 +18,7 @@ struct api;
 
 enum { AUDIT_REQUEST_BYTES_MAX = 256 << 10, AUDIT_FILE_BYTES_MAX = 16 << 20, AUDIT_REFUSALS_BURST = 256 };
 enum { AUDIT_UPLOAD_SILENCE_S = 10 }; /* after so long without a call, an upload is recorded as abandoned */
+enum { AUDIT_UPLOAD_HELD_S = 60 };    /* a longer upload gets a line at this interval */
 
 struct audit_file {
     struct api *api;
@@ -41,7 +42,7 @@ struct audit {
     struct audit_upload {
         char key[256];        /* identifies the client and the file */
         struct buffer fields; /* of its last call; empty = there is no such upload */
-        unsigned silent_s;
+        unsigned silent_s, held_s;
     } upload;
 };
 

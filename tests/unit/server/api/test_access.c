@@ -936,7 +936,7 @@ TEST(a_finished_or_rejected_upload_is_one_line) /* F7 */
     struct client *client = client_open(&rig, 0);
 
     upload(client, 0xaa, (struct node_machine_result){.done = true});
-    upload(client, 0xbb, (struct node_machine_result){.error = LOCKSTEP_EINVAL, .offset = 9});
+    upload(client, 0xbb, (struct node_machine_result){.error = LOCKSTEP_EINVAL});
     audit_stop(&rig.api->audit);
 
     ck_assert_uint_eq(lines_with("audit.log", ""), 2);
@@ -960,6 +960,28 @@ TEST(an_abandoned_upload_is_recorded_at_the_next_upload_after_a_silence_or_at_a_
     audit_stop(&rig.api->audit);
     ck_assert_uint_eq(lines_with("audit.log", "\"outcome\":\"CANCELLED\""), 3);
     ck_assert_uint_eq(lines_with("audit.log", ""), 3);
+}
+
+TEST(an_invalid_chunk_does_not_pass_for_the_outcome_of_an_upload_that_continues) /* F7 */
+{
+    upload(client_open(&rig, 0), 0xaa, (struct node_machine_result){.error = LOCKSTEP_EINVAL, .offset = 9});
+    audit_stop(&rig.api->audit);
+
+    ck_assert_uint_eq(lines_with("audit.log", "\"failed\":true"), 1);
+    ck_assert_uint_eq(lines_with("audit.log", "\"outcome\":\"CANCELLED\""), 1);
+}
+
+TEST(an_upload_that_never_ends_or_pauses_gets_a_line_every_minute) /* F7 */
+{
+    struct client *client = client_open(&rig, 0);
+
+    for (int second = 0; second <= AUDIT_UPLOAD_HELD_S; second++) {
+        if (second % AUDIT_UPLOAD_SILENCE_S == 0) upload(client, 0xaa, (struct node_machine_result){.offset = 10});
+        audit_tick(&rig.api->audit);
+    }
+
+    ck_assert_uint_eq(lines_with("audit.log", "\"sha256\":\"aaaa"), 1);
+    ck_assert_uint_eq(lines_with("audit.log", "CANCELLED"), 0);
 }
 
 TEST(a_hanging_audit_file_stops_only_operators_and_loses_no_line) /* F7 */
