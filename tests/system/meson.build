@@ -224,7 +224,14 @@ elif threads_alone
   # Together, these exercise every thread of a node and its state machine, including during startup and shutdown.
   selected_tests = ['backups', 'json', 'kill_3', 'machine_crash', 'snapshot', 'support', 'watch']
   extended_tests = ['calls', 'readers', 'readers_reports', 'restart']
-  selected_tests += extended_tests
+  selected_tests += extended_tests + ['json_log']
+  system_tests += {
+    'json_log': [
+      'json_output',
+      'Log.test_any_bytes_long_lines_and_the_last_words_of_a_crashing_node_arrive',
+      'Log.test_a_flood_into_a_full_or_closed_log_stops_neither_commands_nor_the_exit',
+    ],
+  }
 endif
 
 # Each extension has the same lists; see extensions/README.md.

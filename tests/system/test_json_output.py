@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """`-o json`: the log of `serve`, and the output of all other commands."""
 
+import contextlib
 import json
+import os
 import pathlib
 import shlex
 import signal
@@ -70,6 +72,32 @@ class Log(Case):
         joined = "".join(one["message"] + ("" if one.get("partial") else "\n") for one in output)
         self.assertEqual(joined.split("\n")[:-1], [line.decode(errors="replace") for line in lines])
         self.assertEqual(self.wait_for(node, "stderr", "last words without a newline")["level"], "error")
+
+    def test_a_flood_into_a_full_or_closed_log_stops_neither_commands_nor_the_exit(self):
+        (node,) = self.cluster(nodes=1, machine="kv").nodes
+        serve = process.dies_with_us([settings.PROGRAM, "serve", "-o", "json", "--config", node.config])
+        propose = [settings.PROGRAM, "propose", "put a 1", "--to", node.client_endpoint, "--timeout", "1m"]
+
+        for is_closed in (False, True):
+            reader, writer = os.pipe()
+            self.addCleanup(os.close, writer)
+            node.popen = process.start_on(serve, writer)
+            if is_closed:
+                os.close(reader)
+            else:
+                self.addCleanup(os.close, reader)
+                node.begin_init()
+            node.cluster.ready()
+
+            # The lines are far more than both pipes hold. Only a closed log takes them all.
+            output = os.open(f"/proc/{node.pid}/fd/1", os.O_WRONLY | (0 if is_closed else os.O_NONBLOCK))
+            self.addCleanup(os.close, output)
+            with contextlib.suppress(BlockingIOError):
+                for _ in range(200):
+                    os.write(output, (b"\xff" * 999 + b"\n") * 4)
+
+            self.assertEqual(process.run(propose, WAIT_SECONDS)[:2], (0, "ok\n"))
+            self.assertEqual(node.terminate(), 0)
 
     def test_a_failed_start_is_one_object(self):
         running = self.start()
