@@ -163,12 +163,12 @@ _Noreturn static void simulator_execute(const char **arguments)
     _exit(NOT_EXECUTED);
 }
 
-const char *simulator_run(const struct script_runner *runner, uint64_t first_seed, uint64_t seeds,
+const char *simulator_run(const struct script_runner *runner, uint64_t first_seed, uint64_t seeds, bool is_brief,
                           struct omissions *omissions)
 {
     char folder[PATH_MAX], why[CLUSTER_WHY_BYTES_MAX], first[48], count[48], commands[ARGUMENT_BYTES],
         queries[ARGUMENT_BYTES];
-    const char *arguments[8] = {"lockstep-sim", "--machine", runner->machine->path, first, count, commands};
+    const char *arguments[9] = {"lockstep-sim", "--machine", runner->machine->path, first, count, commands};
     int status = -1;
     if (cluster_temporary(NULL, "test", folder, sizeof folder, why) != 0)
         return "cannot create a temporary directory; set TMPDIR to another directory";
@@ -185,7 +185,10 @@ const char *simulator_run(const struct script_runner *runner, uint64_t first_see
         return command_count == 0 ? "the script has no command that can be simulated; add one"
                                   : "cannot write a temporary file; set TMPDIR to another directory";
     }
-    if (query_count > 0) arguments[6] = queries;
+
+    const char **optional = &arguments[6];
+    if (query_count > 0) *optional++ = queries;
+    if (is_brief) *optional++ = "--brief";
 
     pid_t pid = fork();
     if (pid == 0) simulator_execute(arguments);

@@ -16,8 +16,9 @@ struct omissions {
 void omissions_add(struct omissions *omissions, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* Simulate clusters whose clients send the commands and queries of the script runner's history, and add the others to
- * `omissions`. The simulator prints to standard error. Returns NULL, or the reason for a failure. */
-const char *simulator_run(const struct script_runner *runner, uint64_t first_seed, uint64_t seeds,
+ * `omissions`. The simulator prints to standard error. Returns NULL, or the reason for a failure.
+ * is_brief  it prints a short summary instead of its statistics, unless a cluster fails */
+const char *simulator_run(const struct script_runner *runner, uint64_t first_seed, uint64_t seeds, bool is_brief,
                           struct omissions *omissions);
 
 #endif

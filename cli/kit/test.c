@@ -278,7 +278,8 @@ static void test_simulate(struct machine_test *test)
         test->simulator_failure =
             "the state machine fails at the lines for the simulator; run more --rounds to see why";
     else
-        test->simulator_failure = simulator_run(&recording.runner, test->seed, test->simulations, &test->not_simulated);
+        test->simulator_failure =
+            simulator_run(&recording.runner, test->seed, test->simulations, !test->cli->json, &test->not_simulated);
     recording_close(&recording);
 }
 
@@ -363,11 +364,16 @@ static void test_print_limits(const struct limits_counts *c)
            show_count(c->lines_with_waiting), show_count(c->refusals));
 }
 
-static void test_print_success(const struct machine_test *test)
+static void test_print_probes(const struct machine_test *test)
 {
     for (unsigned i = 0; probes[i].name != NULL; i++)
         if (((test->wanted | test->wanted_old) >> i & 1) != 0)
             printf("ok  %-10s %s\n", probes[i].name, probes[i].condition);
+    fflush(stdout); /* the simulator's output follows */
+}
+
+static void test_print_success(const struct machine_test *test)
+{
     if (test->simulator_failure != NULL)
         printf("FAILED  simulator: %s\n", test->simulator_failure);
     else if (test->simulations > 0)
@@ -497,6 +503,7 @@ static int test_run(struct cli *cli)
 
         test_rounds(&test, &test.machine, test.wanted);
         test_rounds(&test, &test.old, test.wanted_old);
+        if (test.failure.probe == NULL && !cli->json) test_print_probes(&test);
         if (test.failure.probe == NULL && test.simulations > 0) test_simulate(&test);
 
         rc = test_report(&test);

@@ -52,6 +52,7 @@ bool call_lines_add(struct call_line **list, const struct lockstep_service *serv
     *list = call;
 
     call->line = line;
+    call->method = (uint32_t)(method - service->methods);
     snprintf(call->client, sizeof call->client, "%.*s", (int)client_bytes, line + 1);
     snprintf(call->path, sizeof call->path, "%s", method->path);
 

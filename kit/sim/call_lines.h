@@ -16,6 +16,7 @@ struct call_line {
     const char *label;                     /* names the call in a failure report; the whole line if it has no label */
     char client[COMMAND_CLIENT_BYTES_MAX]; /* "" = the line names no client */
     char path[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1];
+    uint32_t method; /* the row in the service's table */
     size_t request_bytes;
     uint8_t request[];
 };

@@ -22,6 +22,7 @@
 #include "kit/sim/linearizable.h"
 #include "kit/sim/workload.h"
 #include "kit/sim/world.h"
+#include "statemachine/runner/step.h"
 
 /* A client is between operations, is waiting for a node, has an answer on its way, or is pausing before a retry. */
 enum { CLIENT_IDLE = 1, CLIENT_WAITS, CLIENT_RECEIVES, CLIENT_BACKS_OFF };
@@ -44,6 +45,7 @@ struct call {
     /* The call's result. */
     int error;
     int32_t code;
+    int32_t status; /* the code, or that of a step of the state machine's own service */
     raft_index index;
     log_position position;
     uint8_t reply[WORKLOAD_REPLY_BYTES_MAX + 1]; /* by workload_copy_reply() */
@@ -307,6 +309,15 @@ static bool operation_had_no_effect(const struct operation *operation)
     return operation->possible == 0 && operation->travelling == 0;
 }
 
+static void operation_count_answer(struct coverage *coverage, const struct operation *operation, int32_t code)
+{
+    if (!operation->what.query && !command_is_for_machine(operation->kind)) return;
+
+    coverage->answers++;
+    if (code != 0 && code != LOCKSTEP_PENDING) coverage->rejections++;
+    if (code == 0 && operation->what.call != NULL) coverage->has_succeeded[operation->what.call->method] = true;
+}
+
 /* End the client's operation. `known` means that the client has the result. `none` means that the operation
  * certainly had no effect, so the history omits the operation. With neither, the operation stays in the history, and
  * may take effect at any later time. */
@@ -354,6 +365,7 @@ static void client_end_operation(struct world *world, struct client *client, boo
         if (c->incarnation == world->incarnations) client_record_answer(world, c->index);
 
         world->applied_operations++;
+        operation_count_answer(&world->coverage, operation, c->status);
         if (operation->kind == COMMAND_CALL) world->counts[COUNT_CALLS]++;
         if (session_is_key(operation->session) && operation->possible > 1) world->counts[COUNT_REPEATED_KEYS]++;
 
@@ -478,6 +490,10 @@ static void call_record_result(struct world *world, uint32_t number, int error, 
     c->position = position;
 
     const struct workload_operation *what = &world->operations[c->operation].what;
+    const bool is_step = error == 0 && code == 0 && what->query && what->call != NULL;
+    struct step_chunk chunk;
+    c->status = is_step && step_chunk_read(reply, reply_bytes, &chunk) ? chunk.status : code;
+
     c->reply_bytes =
         (uint32_t)workload_copy_reply(error == 0 ? what->kind : KIND_PLAIN, code, slice_of_bytes(reply, reply_bytes),
                                       (char *)c->reply, sizeof c->reply);

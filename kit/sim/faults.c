@@ -271,6 +271,7 @@ static void fault_inject(struct world *world, enum plan_fault kind)
     unsigned other = (unsigned)random_below(&world->random, world->plan.nodes);
     uint64_t until_ns = world->now_ns + fault_duration_ns(world);
     bool runs = m->host.node != NULL;
+    world->coverage.has_fault[kind] |= runs;
 
     switch (kind) {
     case FAULT_POWER_CUT: power_cut_soon(world, m); break; /* also during a start */

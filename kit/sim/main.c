@@ -36,7 +36,7 @@ enum { SEED_CPU_SECONDS_MAX = 300, SEED_WALL_SECONDS_MAX = 3600 };
 struct options {
     const char *machine, *second, *commands, *queries;
     uint64_t first_seed, seeds, minutes;
-    bool one_seed, only_slow, only_sustained, trace, verbose, keep_going;
+    bool one_seed, only_slow, only_sustained, trace, verbose, brief, keep_going;
     unsigned jobs;
 };
 
@@ -60,6 +60,9 @@ struct shared {
     _Atomic uint64_t observed;       /* commands delivered to observers */
     _Atomic uint64_t observers_told; /* answers read from the log on disk */
     _Atomic uint64_t observers_lapped;
+
+    _Atomic bool has_fault[FAULTS], has_succeeded[LOCKSTEP_METHODS_MAX]; /* as in struct coverage */
+    _Atomic uint64_t answers, rejections;
 
     _Atomic uint64_t counts[COUNTS];
     _Atomic uint64_t hash; /* a sum over the seeds, so their order does not matter */
@@ -91,6 +94,7 @@ static void usage(FILE *to)
           "  --keep-going       continue after a failed seed\n"
           "  --trace            print every event\n"
           "  --verbose          print a line for each seed\n"
+          "  --brief            print a short summary instead of the statistics, unless a seed fails\n"
           "Exit: 0 all checks passed, 1 a check failed (the replay command is printed), 2 invalid usage or plugin.\n"
           "With --seed, a failed check aborts the process instead, so that a debugger stops there.\n",
           to);
@@ -163,6 +167,17 @@ static void seed_limit_time(time_t cpu_seconds, unsigned wall_seconds)
     (void)alarm(wall_seconds);
 }
 
+static void seed_add_coverage(const struct coverage *coverage)
+{
+    shared->answers += coverage->answers;
+    shared->rejections += coverage->rejections;
+
+    for (unsigned i = 0; i < FAULTS; i++)
+        if (coverage->has_fault[i]) shared->has_fault[i] = true;
+    for (unsigned i = 0; i < LOCKSTEP_METHODS_MAX; i++)
+        if (coverage->has_succeeded[i]) shared->has_succeeded[i] = true;
+}
+
 /* Run one seed, and add its statistics to the shared totals. Does not return if a check fails. */
 static void seed_run_and_count(uint64_t seed)
 {
@@ -218,6 +233,7 @@ static void seed_run_and_count(uint64_t seed)
     shared->observers_told += result.memory.observers_told;
     shared->observers_lapped += result.memory.observers_lapped;
     for (unsigned i = 0; i < COUNTS; i++) shared->counts[i] += result.counts[i];
+    seed_add_coverage(&result.coverage);
 
     uint64_t recovery_us = result.recovery_ns / 1000, most = shared->recovery_us_max;
     while (recovery_us > most && !atomic_compare_exchange_weak(&shared->recovery_us_max, &most, recovery_us)) continue;
@@ -457,6 +473,51 @@ static void summary_print(uint64_t real_us)
     printf("\n");
 }
 
+/* Name the kinds of faults that a user knows from production. */
+static void summary_print_faults(void)
+{
+    const _Atomic bool *has = shared->has_fault;
+    const struct {
+        const char *name;
+        bool has_happened;
+    } kinds[] = {
+        {"crashes", has[FAULT_KILL] || has[FAULT_CHILDREN] || has[FAULT_CALL] || has[FAULT_COMMAND]},
+        {"power failures", has[FAULT_POWER_CUT] || has[FAULT_ALL_DOWN]},
+        {"network partitions", has[FAULT_ISOLATE] || has[FAULT_SPLIT] || has[FAULT_LINK]},
+        {"disk faults", has[FAULT_FLUSH] || has[FAULT_FULL] || has[FAULT_ALL_FULL] || has[FAULT_CORRUPTION]},
+        {"pauses", has[FAULT_PAUSE] || has[FAULT_ASLEEP] || has[FAULT_SLOW_DISK] || has[FAULT_SLOW_THREAD]},
+        {"clock jumps", has[FAULT_WALL_CLOCK]},
+    };
+
+    unsigned count = 0;
+    for (size_t i = 0; i < sizeof kinds / sizeof kinds[0]; i++)
+        if (kinds[i].has_happened) printf("%s%s", count++ == 0 ? "faults: " : ", ", kinds[i].name);
+    if (count > 0) printf("\n");
+}
+
+static void summary_print_brief(void)
+{
+    printf("simulated %" PRIu64 " cluster%s for %" PRIu64 " s in total: %" PRIu64 " calls were answered, %" PRIu64
+           " of them with a rejection\n",
+           (uint64_t)shared->done, shared->done == 1 ? "" : "s", shared->simulated_us / 1000000,
+           (uint64_t)shared->answers, (uint64_t)shared->rejections);
+    summary_print_faults();
+}
+
+/* A pass says nothing about a method that the clusters have always rejected, or that no client has reached. */
+static void summary_warn_of_methods(void)
+{
+    bool is_named[LOCKSTEP_METHODS_MAX] = {0};
+
+    for (const struct call_line *call = workload_calls(workload); call != NULL; call = call->next) {
+        if (shared->has_succeeded[call->method] || is_named[call->method]) continue;
+
+        is_named[call->method] = true;
+        printf("warning: no simulated call of %s succeeded; simulate more clusters, or check the lines that it needs\n",
+               strrchr(call->path, '/') + 1);
+    }
+}
+
 /* Whether enough seeds had shared memory or observers, but no traffic took that path. The path is then untested. */
 static bool memory_is_untested(void)
 {
@@ -556,6 +617,7 @@ static bool sim_read_options(int argc, char **argv)
         {"sustained", no_argument, NULL, 'U'},
         {"trace", no_argument, NULL, 'T'},
         {"verbose", no_argument, NULL, 'v'},
+        {"brief", no_argument, NULL, 'b'},
         {"help", no_argument, NULL, 'h'},
         {NULL, 0, NULL, 0},
     };
@@ -588,6 +650,7 @@ static bool sim_read_options(int argc, char **argv)
             setvbuf(stdout, NULL, _IOLBF, 0); /* keep the last lines even after a crash */
             break;
         case 'v': options.verbose = true; break;
+        case 'b': options.brief = true; break;
         case 'h': usage(stdout); exit(0);
         default: good = false;
         }
@@ -654,11 +717,17 @@ int main(int argc, char **argv)
         printf("the canary was not found: no check failed in %d seeds on disks that ignore flushes\n", CANARY_SEEDS);
         return 1;
     }
-    printf("machine %s %s; the canary (disks that lie) was found at its seed %" PRIu64 "\n",
-           copies_fresh(copies, 0)->name, copies_fresh(copies, 0)->version, found);
+    if (!options.brief)
+        printf("machine %s %s; the canary (disks that lie) was found at its seed %" PRIu64 "\n",
+               copies_fresh(copies, 0)->name, copies_fresh(copies, 0)->version, found);
 
     run_all();
-    summary_print(now_us(CLOCK_MONOTONIC) - begin_us);
+    if (options.brief && shared->failed == 0)
+        summary_print_brief();
+    else
+        summary_print(now_us(CLOCK_MONOTONIC) - begin_us);
+    if (shared->failed == 0) summary_warn_of_methods();
+
     if (options.only_sustained) return shared->failed == 0 ? 0 : 1;
     if (options.only_slow) return shared->failed == 0 && !slowness_is_untested() ? 0 : 1;
     if (shared->failed != 0) return 1;

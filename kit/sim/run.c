@@ -429,6 +429,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     memset(ret, 0, sizeof *ret);
     ret->hash = world->trace.hash;
     memcpy(ret->counts, world->counts, sizeof ret->counts);
+    ret->coverage = world->coverage;
     ret->steps = world->steps;
     ret->events = world->trace.count;
     ret->simulated_ns = world->now_ns;

@@ -474,6 +474,7 @@ static void workload_make_call(const struct call_line *call, struct workload_ope
     call_line_write(call, op->query, &payload);
 
     op->kind = KIND_CALL;
+    op->call = call;
     op->client = call->client[0] != 0 ? call->client : NULL;
     payload_set(op, buffer_bytes(&payload), buffer_count(&payload));
     buffer_close(&payload);

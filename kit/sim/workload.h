@@ -37,7 +37,8 @@ struct workload_operation {
     uint8_t *payload; /* owned by the operation; NULL after the operation has ended */
     uint32_t payload_bytes;
     enum pb_kind kind;
-    const char *client; /* NULL = the name that all clients share */
+    const struct call_line *call; /* NULL = not a call of the state machine's own service */
+    const char *client;           /* NULL = the name that all clients share */
     bool query, is_of_operator;
     bool is_transfer;                  /* a command whose reply is deferred */
     uint64_t reply_number;             /* not 0: the query for the result of such a command */

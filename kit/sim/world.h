@@ -274,6 +274,13 @@ struct admin {
     bool is_raised;      /* the newest committed configuration has that level */
 };
 
+/* What a run has exercised, for the author of the state machine. */
+struct coverage {
+    bool has_fault[FAULTS];
+    bool has_succeeded[LOCKSTEP_METHODS_MAX]; /* for each method of the state machine's own service */
+    uint64_t answers, rejections;             /* of commands and queries */
+};
+
 /* The events in the state machine's lifecycle that the summary counts. */
 enum count {
     COUNT_FAILURES,
@@ -432,6 +439,7 @@ struct world {
     struct log_point shown_before_recovery;
     raft_index recovered_last; /* the last entry that the survivor had, committed or not */
     uint64_t counts[COUNTS];
+    struct coverage coverage;
 
     bool faults_on;
     struct corruption corruption;
@@ -779,6 +787,7 @@ struct run_result {
     struct memory_counts memory;
     raft_index committed;
     uint64_t counts[COUNTS];
+    struct coverage coverage;
 };
 /* The running world, for the code that reports a failure. */
 const struct world *run_world(void);

@@ -480,7 +480,8 @@ class StarterCase(KitCase):
         self.assertNotIn("warning", self.machine(f"{build} --flags=-Wextra"))
         out = self.machine(f"{test} --rounds 2 --simulate 1 --seed 1")
         self.assertNotIn("warning", out)
-        self.assertIn("1 seeds, 0 failed", out)
+        self.assertRegex(out, r"simulated 1 cluster for \d+ s in total: [1-9]\d* calls were answered")
+        self.assertNotRegex(out, "canary|seeds")
         return self.machine(run, lines=lines)
 
 
@@ -513,7 +514,8 @@ class Starters(StarterCase):
 
         self.machine(build.removeprefix("lockstep machine ") + " '--flags=-O0 -g0 -Wextra -Werror'")
         out = self.machine("test my_shop.so my_shop.txt --rounds 2 --simulate 2 --seed 1")
-        self.assertRegex(out, r"2 seeds, 0 failed.*\n[1-9]\d* calls of the service were answered")
+        self.assertRegex(out, r"simulated 2 clusters .*: [1-9]\d* calls were answered.*\nfaults: \w")
+        self.assertNotIn("warning", out)
         report = json.loads(self.machine("check my_shop.so -o json"))
         self.assertEqual(report["diagnostics"], [])
         self.machine("run my_shop.so", 0, textwrap.dedent(script))
@@ -706,6 +708,19 @@ class Services(KitCase):
         out = self.simulate_failure(f"{test} --simulate 20 --skip processes,interrupts,snapshots,quota", "query")
         self.assertRegex(out, r"answers a query after position \d+ differently")
         self.assertRegex(out, r'answered Balance \{"name":"user\d"\}\nseed ')
+
+    def test_a_method_that_succeeds_only_outside_the_simulator_is_named(self):
+        # The kit's own commands have the term 1, and an index that equals their position.
+        only_in_the_kit = "if (state->command->term == 1 && state->command->index == state->command->position)"
+        self.build_changed(("c", "    lockstep_emit(", f"{only_in_the_kit} {{}} else return 9; lockstep_emit("))
+        test = "test my_shop.so my_shop.txt --rounds 1 --length 20 --seed 1 --simulate 1"
+
+        out = self.machine(test)
+        self.assertRegex(out, r"answered, [1-9]\d* of them with a rejection")
+        self.assertIn("warning: no simulated call of Deposit succeeded", out)
+        self.assertIn("warning: no simulated call of Balance succeeded", out)
+
+        self.assertRegex(self.machine(f"{test} -o json"), r"1 seeds, 0 failed.*\n[1-9]\d* calls of the service")
 
     def test_lines_that_cannot_be_simulated_are_named(self):
         file = settings.BUILD / "tests" / "support" / "service_machine_1.so"
