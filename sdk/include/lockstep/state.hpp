@@ -351,6 +351,8 @@ template <class T, class Argument>
 T convert(lockstep_state *state, Argument argument)
 {
     if constexpr (Message<T>) {
+        /* A resumed stream has no request, and no bytes are not a valid message if its type has required fields. */
+        if (state->call != nullptr && !state->call->has_request) return T();
         if (std::optional<T> message = parse<T>(view(argument))) return std::move(*message);
 
         if (state->command->kind == LOCKSTEP_CALL)

@@ -97,6 +97,14 @@ int SumAgain(lockstep::State state, const Count &request)
     return Sum(state, request);
 }
 
+// Bytes that do not parse stand for the empty request of a type with required fields, which proto3 lacks.
+int SumResumed(lockstep::State state, const Count &)
+{
+    lockstep_call *step = static_cast<lockstep_state *>(state)->call;
+    step->has_request = false;
+    return lockstep::handler<Sum>(state, lockstep_text("\xff"));
+}
+
 constexpr lockstep_method methods[] = {
     lockstep::command<Put>("/notes.v1.Notes/Put"),
     lockstep::command<PutText>("/notes.v1.Notes/PutText"),
@@ -107,6 +115,7 @@ constexpr lockstep_method methods[] = {
     lockstep::query<Second>("/notes.v1.Notes/Second"),
     lockstep::query<Sum>("/notes.v1.Notes/Sum"),
     lockstep::query<SumAgain>("/notes.v1.Notes/SumAgain"),
+    lockstep::query<SumResumed>("/notes.v1.Notes/SumResumed"),
 };
 
 constexpr unsigned char descriptors[] = {
