@@ -263,12 +263,24 @@ bool cli_error_is_permanent(int error)
     return error == LOCKSTEP_EUNREACHABLE || error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED;
 }
 
+static bool signals_are_blocked; /* by cli_signals_open() */
+
+static int cli_open_with_options(const struct lockstep_client_options *options, struct lockstep_client **ret, char *why,
+                                 size_t why_capacity)
+{
+    int rc = lockstep_client_open(options, ret, why, why_capacity);
+
+    /* A blocked signal does not interrupt a call, which would wait for an unreachable cluster until its deadline. */
+    if (rc == 0 && signals_are_blocked) client_give_up_when(*ret, cli_interrupted);
+    return rc;
+}
+
 int cli_open_client(const char *endpoints, uint32_t deadline_ms, struct lockstep_client **ret, char *why,
                     size_t why_capacity)
 {
     const struct lockstep_client_options options = {
         .size = sizeof options, .endpoints = endpoints, .deadline_ms = deadline_ms};
-    return lockstep_client_open(&options, ret, why, why_capacity);
+    return cli_open_with_options(&options, ret, why, why_capacity);
 }
 
 int cli_connect(const struct cli *cli, struct lockstep_client **ret)
@@ -280,7 +292,7 @@ int cli_connect(const struct cli *cli, struct lockstep_client **ret)
                                               .reply_deadline_ms = cli->timeout_ms == 0 ? CLI_REPLY_TIMEOUT_MS : 0};
 
     char why[1024];
-    int rc = lockstep_client_open(&options, ret, why, sizeof why);
+    int rc = cli_open_with_options(&options, ret, why, sizeof why);
     return rc == 0 ? EXIT_OK : cli_fail_open(cli, rc, why);
 }
 
@@ -295,6 +307,13 @@ int cli_try_bind(const struct sockaddr *address, socklen_t bytes)
     return error;
 }
 
+bool cli_interrupted(void)
+{
+    sigset_t pending;
+    return sigpending(&pending) == 0 && (sigismember(&pending, SIGINT) == 1 || sigismember(&pending, SIGTERM) == 1 ||
+                                         sigismember(&pending, SIGHUP) == 1);
+}
+
 int cli_signals_open(void)
 {
     sigset_t set;
@@ -305,6 +324,7 @@ int cli_signals_open(void)
     sigaddset(&set, SIGCHLD);
 
     sigprocmask(SIG_BLOCK, &set, NULL);
+    signals_are_blocked = true;
     signal(SIGCHLD, SIG_DFL); /* if our parent ignores the signal, waitpid() would never report a child */
     return signalfd(-1, &set, SFD_NONBLOCK | SFD_CLOEXEC);
 }

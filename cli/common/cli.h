@@ -234,8 +234,11 @@ void cli_wait(const struct cli *cli, struct lockstep_client *client);
  * Returns 0 or an errno value. */
 int cli_try_bind(const struct sockaddr *address, socklen_t bytes);
 
-/* Block SIGINT, SIGTERM, SIGHUP and SIGCHLD. Returns a nonblocking signalfd for them, or -1. */
+/* Block SIGINT, SIGTERM, SIGHUP and SIGCHLD. Returns a nonblocking signalfd for them, or -1. While one of the first
+ * three is pending, the clients that are opened afterwards stop waiting for a cluster that does not answer. */
 int cli_signals_open(void);
+/* Whether SIGINT, SIGTERM or SIGHUP is pending, after cli_signals_open() has blocked them. */
+bool cli_interrupted(void);
 
 /* Monotonic time. */
 uint64_t cli_now_ns(void);

@@ -21,6 +21,7 @@
 #include <sys/random.h>
 #include <sys/signalfd.h>
 #include <sys/stat.h>
+#include <sys/sysmacros.h>
 #include <unistd.h>
 
 #include "base/assert.h"
@@ -146,6 +147,26 @@ static void follower_close(struct follower *f)
     free(f);
 }
 
+/* Return the id of the process that holds the lock of this backup directory, or 0 if the kernel does not tell. */
+static int follower_find_lock_holder(const char *directory)
+{
+    char path[STORAGE_PATH_BYTES_MAX], file[64], line[256];
+    struct stat status;
+    if (storage_path(path, directory, "lock") != 0 || stat(path, &status) != 0) return 0;
+    snprintf(file, sizeof file, " %02x:%02x:%ju ", major(status.st_dev), minor(status.st_dev),
+             (uintmax_t)status.st_ino);
+
+    FILE *locks = fopen("/proc/locks", "re");
+    if (locks == NULL) return 0;
+
+    /* A line reads "1: FLOCK  ADVISORY  WRITE 4711 08:01:5678 0 EOF". Source: proc_locks(5). */
+    int pid = 0;
+    while (pid == 0 && fgets(line, sizeof line, locks) != NULL)
+        if (strstr(line, file) != NULL) (void)sscanf(line, "%*s FLOCK %*s %*s %d", &pid);
+    fclose(locks);
+    return MAX(pid, 0);
+}
+
 /* Create the follower for a shard. The caller connects its two links afterwards. */
 static int follower_open(uint32_t number, char *why, size_t why_capacity)
 {
@@ -168,6 +189,10 @@ static int follower_open(uint32_t number, char *why, size_t why_capacity)
     f->for_bases.context = f;
 
     int rc = backup_follow_open(&options, &f->follow, why, why_capacity);
+    const int holder = rc == LOCKSTEP_ELOCKED ? follower_find_lock_holder(options.directory) : 0;
+    if (holder != 0)
+        snprintf(why, why_capacity, "%.1024s: is in use by process %d; stop that process, or wait until it has exited",
+                 options.directory, holder);
     if (rc != 0) {
         follower_close(f);
         return rc;
@@ -423,6 +448,9 @@ static bool follower_step(void *context)
 
     while (read(backup.signals, &signal, sizeof signal) == sizeof signal)
         backup.stops |= signal.ssi_signo == SIGINT || signal.ssi_signo == SIGTERM;
+
+    /* Keep a signal pending, so that the last round does not wait for a cluster that is down. */
+    if (backup.stops) (void)raise(SIGTERM);
     if (now_ns < backup.due_ns + (context != NULL ? backup.failed_for_ns : 0) && !backup.stops) return true;
 
     /* Always pause after a round, however long it took, so that base backups make progress. */
@@ -614,6 +642,8 @@ const struct command command_backup_follow = {
                "On SIGTERM or Ctrl-C, the command copies the log one last time and exits.\n"
                "Exit status:\n"
                "  0  the final copy succeeded\n"
+               "  3  the final copy failed, because the cluster has no leader\n"
+               "  4  the final copy failed, because the cluster is unreachable\n"
                "  5  DIR is in use, or contains another cluster's backup\n"
                "  7  the cluster has lost entries that DIR contains\n",
     .talks = true,

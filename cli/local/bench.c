@@ -260,7 +260,7 @@ static uint64_t bench_run_phase(struct report *r, struct generator *generator, i
     uint64_t shown_ns = began_ns;
     uint64_t shown_applied = r->ever_applied;
 
-    while (*error == 0 && !cluster_interrupted() && !bench_phase_is_over(r, state->in_flight, now_ns - began_ns)) {
+    while (*error == 0 && !cli_interrupted() && !bench_phase_is_over(r, state->in_flight, now_ns - began_ns)) {
         *error = generator_step(generator, r->phase != BENCH_DRAINING, 20);
         if (r->ever_applied == 0 && cli_error_is_permanent(state->error)) *error = state->error;
         now_ns = cli_now_ns();
@@ -327,7 +327,7 @@ static int bench_describe_cluster(const struct cli *cli, const char *endpoints, 
     for (;;) {
         error = lockstep_status_wait(client, 0, &result, &status);
         if (error != 0 || status.leader_client[0] != 0) break;
-        if (cli_now_ns() >= until_ns || cluster_interrupted()) break;
+        if (cli_now_ns() >= until_ns || cli_interrupted()) break;
 
         (void)poll(NULL, 0, BENCH_ASK_AGAIN_MS);
     }
@@ -405,7 +405,7 @@ static int run_against(const struct cli *cli, const char *endpoints, struct loca
     int error = bench_measure(r, cluster, why, sizeof why);
     if (cli_error_is_permanent(error)) return cli_fail(cli, cli_error_exit(error), "bench", "", "%s", why);
     if (error != 0) return cli_fail(cli, EXIT_FAILED, "bench", "", "%s", why);
-    if (cluster_interrupted()) return cli_fail(cli, EXIT_FAILED, "bench", "", "interrupted");
+    if (cli_interrupted()) return cli_fail(cli, EXIT_FAILED, "bench", "", "interrupted");
 
     rc = bench_describe_cluster(cli, endpoints, r, &after);
     if (rc != EXIT_OK) return rc;
@@ -520,7 +520,7 @@ static int bench_run(struct cli *cli)
             return cli_fail(cli, EXIT_USAGE, "bench", "omit one of them",
                             "--to names a cluster, and --%s is only for a temporary cluster", flags[own_only[i]].name);
 
-    (void)cli_signals_open(); /* for cluster_interrupted() */
+    (void)cli_signals_open(); /* for cli_interrupted() */
     if (cli->to != NULL) return run_against(cli, cli->to, NULL, &report);
     return bench_run_temporary(cli, (uint32_t)nodes, &report);
 }

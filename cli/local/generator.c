@@ -165,7 +165,7 @@ static int generator_connect(struct connection *connection, char *why, size_t wh
     /* Connect before the clock starts. Hundreds of simultaneous TLS handshakes would exceed the connect timeout. */
     struct lockstep_status status;
     struct lockstep_result result; /* the load reports a failure that lasts */
-    if (!cluster_interrupted()) (void)lockstep_status_wait(connection->client, 0, &result, &status);
+    if (!cli_interrupted()) (void)lockstep_status_wait(connection->client, 0, &result, &status);
 
     struct lockstep_stream_options stream = {.size = sizeof stream,
                                              .messages_max = o->inflight,

@@ -400,7 +400,7 @@ static int local_open_new_shards(const struct cli *cli, struct local *local, uin
 }
 
 /* Start the clusters from `first` on, and wait until all are writable. *ret_leader receives the leader of `first`.
- * An interruption returns EXIT_OK, so the caller must check cluster_interrupted(). */
+ * An interruption returns EXIT_OK, so the caller must check cli_interrupted(). */
 static int local_start_from(const struct cli *cli, struct local *local, struct local_cluster *first,
                             uint32_t *ret_leader)
 {
@@ -421,7 +421,7 @@ static int local_start_from(const struct cli *cli, struct local *local, struct l
     /* Wait in reverse order, so that the first cluster is the last to set *ret_leader. */
     for (struct local_cluster *cluster = end; cluster-- > first;) {
         int rc = cluster_wait_writable(cluster, LOCAL_WRITABLE_MS, ret_leader, why);
-        if (rc == LOCKSTEP_ETIMEDOUT && cluster_interrupted()) return EXIT_OK;
+        if (rc == LOCKSTEP_ETIMEDOUT && cli_interrupted()) return EXIT_OK;
         if (rc == LOCKSTEP_EIO) return cli_fail(cli, local_exit_code(cluster), "local", "", "%s", why);
         if (rc != 0) return cli_fail(cli, EXIT_NOT_READY, "local", "", "%s", why);
     }
@@ -442,10 +442,10 @@ static int local_serve(const struct cli *cli, struct local *local, int signals)
     const uint64_t began_ns = cli_now_ns();
     uint32_t leader = 0;
     int rc = local_start_from(cli, local, first, &leader);
-    if (rc == EXIT_OK && !cluster_interrupted() && local->count < count) rc = local_open_new_shards(cli, local, leader);
+    if (rc == EXIT_OK && !cli_interrupted() && local->count < count) rc = local_open_new_shards(cli, local, leader);
     if (rc == EXIT_OK) rc = local_start_from(cli, local, end, &(uint32_t){0});
-    if (rc == EXIT_OK && !cluster_interrupted() && count > 1) rc = local_join(cli, local);
-    if (rc != EXIT_OK || cluster_interrupted()) return rc;
+    if (rc == EXIT_OK && !cli_interrupted() && count > 1) rc = local_join(cli, local);
+    if (rc != EXIT_OK || cli_interrupted()) return rc;
 
     uint64_t took_ns = cli_now_ns() - began_ns;
     if (first->was_there && first->substitute_for == NULL && local->reload == NULL && !cli->json)

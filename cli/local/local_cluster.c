@@ -37,13 +37,6 @@
 enum { PORT_DEFAULT = 7401, PORT_ANY_FIRST = 10000, PORT_ANY_LAST = 14500, NODES_DEFAULT = 3 };
 enum { EXIT_CANNOT_EXEC = 127 }; /* as in the shell */
 
-bool cluster_interrupted(void)
-{
-    sigset_t pending;
-    return sigpending(&pending) == 0 && (sigismember(&pending, SIGINT) == 1 || sigismember(&pending, SIGTERM) == 1 ||
-                                         sigismember(&pending, SIGHUP) == 1);
-}
-
 #define CLUSTER_FAIL(error, ...) text_fail(error, why, CLUSTER_WHY_BYTES_MAX, __VA_ARGS__)
 
 /* --- ports --- */
@@ -576,7 +569,7 @@ int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, ui
     int rc = CLUSTER_FAIL(LOCKSTEP_ETIMEDOUT, "no leader within %" PRIu32 " s; the nodes' logs are in %s",
                           timeout_ms / 1000, cluster->directory);
 
-    while (rc == LOCKSTEP_ETIMEDOUT && cli_now_ns() < until_ns && !cluster_interrupted()) {
+    while (rc == LOCKSTEP_ETIMEDOUT && cli_now_ns() < until_ns && !cli_interrupted()) {
         int gone = cluster_reap(cluster);
         if (gone >= 0) {
             char words[600];

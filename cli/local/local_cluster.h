@@ -122,8 +122,4 @@ int cluster_temporary(const char *parent, const char *what, char *ret, size_t ca
 /* Remove a directory with all content. Only for our own directories, whose names begin with "lockstep-". */
 void cluster_remove(const char *directory);
 
-/* Whether SIGINT, SIGTERM or SIGHUP is pending, after cli_signals_open() has blocked them. The caller then cleans
- * up. */
-bool cluster_interrupted(void);
-
 #endif

@@ -61,6 +61,10 @@ const struct shard_map *client_refresh_map(struct lockstep_client *client);
 /* Whether the client has no map, because a node has just answered that its cluster is fenced, or is not a shard. */
 bool client_map_is_refused(const struct lockstep_client *client);
 
+/* Let a process stop during an outage. While `is_interrupted` returns true, an operation that no node is working on
+ * ends after half a second, as it would at its deadline. Call this on a root; it also applies to the shards. */
+void client_give_up_when(struct lockstep_client *client, bool (*is_interrupted)(void));
+
 /* Also accept TLS 1.2 on new connections. Only for servers other than lockstep (TL2). */
 void client_accept_tls_1_2(struct lockstep_client *client);
 

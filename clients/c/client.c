@@ -106,6 +106,7 @@ static uint64_t client_next_due_ns(const struct lockstep_client *client)
     deadline = MIN(deadline, session_due_ns);
 
     if (client->heap_count > 0) deadline = MIN(deadline, client->heap[0]->due_ns);
+    if (client->heap_count > 0 && client->give_up_check_ns != 0) deadline = MIN(deadline, client->give_up_check_ns);
     if (!TAILQ_EMPTY(&client->waiting)) deadline = MIN(deadline, client->choose_again_ns);
 
     for (uint32_t i = 0; i < client->endpoint_count; i++) {

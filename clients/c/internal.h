@@ -67,6 +67,8 @@ enum {
     CLIENT_POLL_MS_MAX = 1000,
     CLIENT_KEY_MS = 30000,    /* half of the minute for which even a full cluster keeps an idempotency key */
     CLIENT_GOODBYE_MS = 1000, /* deadline of CloseSession; nobody waits for the answer */
+    CLIENT_GIVE_UP_MS = 500,  /* see client_give_up_when(); long enough to connect, or to follow a redirect */
+    CLIENT_GIVE_UP_CHECK_MS = 100,
     CLIENT_STREAM_MESSAGES_MAX = 4096,
     CLIENT_STREAM_COMMANDS_MAX = 16384, /* the most that a server accepts in a message */
 };
@@ -334,6 +336,9 @@ struct lockstep_client {
     bool has_met; /* a connection has been established at least once */
     bool told;    /* a callback ran during this poll: return soon, because the application may have its answer now */
     uint32_t dial_ms, quiet_ms; /* CLIENT_DIAL_MS and CLIENT_QUIET_MS; tests on slow hosts use longer times */
+
+    bool (*is_interrupted)(void); /* only of a root; see client_give_up_when() */
+    uint64_t give_up_check_ns;    /* when to call the root's is_interrupted() next; 0 = it was never called */
 
     struct pool pool;
     struct pool_budget requests; /* memory for copies of requests and answers */

@@ -785,8 +785,37 @@ static void operation_deadline_passed(struct operation *operation)
     operation_fail(operation, error, false, trouble);
 }
 
+void client_give_up_when(struct lockstep_client *client, bool (*is_interrupted)(void))
+{
+    client->is_interrupted = is_interrupted;
+}
+
+/* If the process was told to stop, move the deadlines of the operations that no node is working on to the present. */
+static void operations_give_up(struct lockstep_client *client, uint64_t now_ns)
+{
+    bool (*is_interrupted)(void) = client_root(client)->is_interrupted;
+    if (is_interrupted == NULL || now_ns < client->give_up_check_ns) return;
+
+    client->give_up_check_ns = now_ns + CLIENT_GIVE_UP_CHECK_MS * CLIENT_MS_NS;
+    if (!is_interrupted()) return;
+
+    /* An operation only moves towards the top of the heap, so the loop visits each one. */
+    for (uint32_t i = 0; i < client->heap_count; i++) {
+        struct operation *operation = client->heap[i];
+        const bool is_new = now_ns < operation->started_ns + CLIENT_GIVE_UP_MS * CLIENT_MS_NS;
+        const bool is_served =
+            operation->state == OPERATION_SENT && !endpoint_is_quiet(operation->at, now_ns, client->quiet_ms);
+        if (is_new || is_served) continue;
+
+        operation->deadline_ns = operation->deadline_ns_max = now_ns;
+        operation->deadline_ms = (uint32_t)((now_ns - operation->started_ns) / CLIENT_MS_NS);
+        operation_schedule(operation, operation->due_ns);
+    }
+}
+
 void operation_step(struct lockstep_client *client, uint64_t now_ns)
 {
+    operations_give_up(client, now_ns);
     session_step(&client->session, !TAILQ_EMPTY(&client->unnumbered), now_ns);
 
     while (client->heap_count > 0 && client->heap[0]->due_ns <= now_ns) {

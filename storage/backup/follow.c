@@ -112,7 +112,8 @@ int backup_follow_open(const struct follow_options *options, struct backup_follo
     }
 
     if (rc == LOCKSTEP_ELOCKED)
-        snprintf(why, why_capacity, "%s: is in use by another process; specify another directory", options->directory);
+        snprintf(why, why_capacity, "%s: is in use by another process; stop that process, or wait until it has exited",
+                 options->directory);
     else
         (void)follow_disk_fail(rc, options->directory, why, why_capacity);
 

@@ -331,7 +331,8 @@ class Continuous(BackupCase):
         cluster.start_steady()
         follower = self.follow(cluster.endpoints()[:1])
         self.wait(lambda: self.reached() >= 0, "the first base")
-        self.assertIn("in use", self.lockstep("backup", "follow", self.folder, code=5))
+        refusal = self.lockstep("backup", "follow", self.folder, code=5)
+        self.assertRegex(refusal, rf"in use by (process {follower.pid}|another process)\s+stop that process")
         with self.load(cluster) as load:
             load.wait_acknowledged(200)
             skipped = self.poison(cluster, 0)

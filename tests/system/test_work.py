@@ -8,11 +8,13 @@ import subprocess
 import tempfile
 import time
 
-from harness import settings
+from harness import process, settings
 from harness.api import CALL_SECONDS, again, jobs_pb2
-from harness.case import main, say
-from harness.cluster import Cluster
+from harness.case import Case, main, say
+from harness.cluster import Cluster, until
 from test_machine import MachineCase, build, metric
+
+ERRANDS = settings.SOURCE / "tests/system/errands.c"
 
 # A job that says when it has begun, and continues when the test lets it.
 HELD = 'touch "begun-$JOB_ID"; until [ -e go ]; do sleep 0.05; done; printf finished'
@@ -25,7 +27,7 @@ class Work(MachineCase):
     def setUpClass(cls):
         settings.TEMPORARY.mkdir(parents=True, exist_ok=True)
         directory = cls.enterClassContext(tempfile.TemporaryDirectory(dir=settings.TEMPORARY))
-        machine = build(settings.SOURCE / "tests/system/errands.c", f"{directory}/errands.so")
+        machine = build(ERRANDS, f"{directory}/errands.so")
 
         cls.nodes = Cluster(directory, nodes=1, machine=machine)
         cls.nodes.machine_may_fail = False
@@ -149,6 +151,31 @@ class Work(MachineCase):
 
         self.assertIn("left unfinished", self.output_of(worker, code=1))
         self.assertEqual(self.json("work", "lease", "--exec", "true", "--drain")["attempt"], 2)
+
+
+class Outage(Case):
+    def test_a_signal_ends_a_worker_and_a_backup_that_wait_for_the_cluster(self):
+        cluster = self.cluster(nodes=1, machine=build(ERRANDS, f"{self.directory}/errands.so")).start()
+        node, output = cluster.leader(), cluster.directory / "output.txt"
+        node.write(b"outage errand")
+
+        def start(*words):
+            popen = process.start([settings.PROGRAM, *words, node.client_endpoint, "--timeout", "10m"], output)
+            self.addCleanup(process.end, popen)
+            return popen
+
+        worker = start("work", "outage", "--exec", "printf finished", "--to")
+        backup = start("backup", "follow", cluster.directory / "backup", "--from")
+        for text in ("-> finished", "has the state"):
+            until(lambda text=text: text in output.read_text(), settings.timeout(30), output.read_text)
+
+        node.kill()
+        time.sleep(1.5)  # each of them begins a call once per second
+        worker.terminate()
+        backup.terminate()
+
+        self.assertEqual(worker.wait(settings.timeout(30)), 0)
+        self.assertIn(backup.wait(settings.timeout(30)), (3, 4), "the last copy has failed")
 
 
 if __name__ == "__main__":

@@ -90,7 +90,7 @@ static int untrue(struct demo *demo, const char *format, ...)
     vsnprintf(text, sizeof text, format, arguments);
     va_end(arguments);
     snprintf(what, sizeof what, "demo: line %d does not hold", demo->line + 1);
-    return cli_fail(demo->cli, EXIT_FAILED, what, "", "%s", cluster_interrupted() ? "interrupted" : text);
+    return cli_fail(demo->cli, EXIT_FAILED, what, "", "%s", cli_interrupted() ? "interrupted" : text);
 }
 
 static const char *name_of(const struct demo *demo, uint32_t node)
@@ -121,7 +121,7 @@ static const Lockstep__V1__NodeView *demo_ask(struct demo *demo, uint32_t node)
 static const Lockstep__V1__NodeView *demo_wait_leader(struct demo *demo, uint64_t term)
 {
     uint64_t until_ns = cli_now_ns() + DEMO_WAIT_MS * 1000000ull;
-    while (cli_now_ns() < until_ns && !cluster_interrupted()) {
+    while (cli_now_ns() < until_ns && !cli_interrupted()) {
         for (demo->leader = 0; demo->leader < demo->cluster.count; demo->leader++) {
             if (demo->cluster.nodes[demo->leader].pid == 0) continue;
             const Lockstep__V1__NodeView *own = demo_ask(demo, demo->leader);
@@ -160,7 +160,7 @@ static int load_until(struct demo *demo, uint64_t acknowledged)
 {
     uint64_t progress_ns = cli_now_ns();
     for (uint64_t before; (before = demo_record_counts(demo->record).acknowledged) < acknowledged;) {
-        if (generator_step(demo->generator, true, 20) != 0 || cluster_interrupted()) return LOCKSTEP_EIO;
+        if (generator_step(demo->generator, true, 20) != 0 || cli_interrupted()) return LOCKSTEP_EIO;
         if (demo_record_counts(demo->record).acknowledged > before) progress_ns = cli_now_ns();
         if (cli_now_ns() > progress_ns + DEMO_WAIT_MS * 1000000ull) return LOCKSTEP_ETIMEDOUT;
     }
@@ -201,7 +201,7 @@ static int kill_leader(struct demo *demo)
      * flushes the streams: the new commands are on their way to the leader or in work there. */
     uint64_t in_flight;
     do {
-        if (generator_step(demo->generator, true, 0) != 0 || cluster_interrupted() || cli_now_ns() > until_ns)
+        if (generator_step(demo->generator, true, 0) != 0 || cli_interrupted() || cli_now_ns() > until_ns)
             return untrue(demo, "there are never %d commands in flight", DEMO_IN_FLIGHT_MIN);
         in_flight = generator_state(demo->generator)->in_flight;
     } while (in_flight < DEMO_IN_FLIGHT_MIN);
@@ -212,7 +212,7 @@ static int kill_leader(struct demo *demo)
              show_count(in_flight));
 
     while (demo_record_marked_ns(demo->record) == 0) {
-        if (generator_step(demo->generator, true, 5) != 0 || cluster_interrupted() || cli_now_ns() > until_ns)
+        if (generator_step(demo->generator, true, 5) != 0 || cli_interrupted() || cli_now_ns() > until_ns)
             return untrue(demo, "no command was acknowledged after the kill: %s",
                           generator_state(demo->generator)->trouble);
     }
@@ -232,7 +232,7 @@ static int load_after(struct demo *demo)
                       generator_state(demo->generator)->trouble);
     uint64_t until_ns = cli_now_ns() + DEMO_WAIT_MS * 1000000ull;
     while (generator_state(demo->generator)->in_flight > 0)
-        if (generator_step(demo->generator, false, 20) != 0 || cluster_interrupted() || cli_now_ns() > until_ns)
+        if (generator_step(demo->generator, false, 20) != 0 || cli_interrupted() || cli_now_ns() > until_ns)
             return untrue(demo, "%" PRIu64 " commands were never answered",
                           generator_state(demo->generator)->in_flight);
     struct demo_counts counts = demo_record_counts(demo->record);
@@ -275,7 +275,7 @@ static int take_back(struct demo *demo)
             cluster_last_words(&demo->cluster, (uint32_t)gone, words, sizeof words);
             return untrue(demo, "%s ended: %s", name_of(demo, (uint32_t)gone), words);
         }
-        if (cli_now_ns() > until_ns || cluster_interrupted()) {
+        if (cli_now_ns() > until_ns || cli_interrupted()) {
             if (!demo->cli->json) status_print_positions(demo->overview, stderr);
             return untrue(demo, "%s does not catch up", name_of(demo, demo->first_leader));
         }
@@ -419,7 +419,7 @@ static int read_logs(struct demo *demo)
                  "their positions, byte for byte",
                  name_of(demo, node), show_count(extent.entries), show_count(extent.commands),
                  show_count(found.acknowledged));
-        if (found.acknowledged != counts.acknowledged || cluster_interrupted())
+        if (found.acknowledged != counts.acknowledged || cli_interrupted())
             return untrue(demo, "%s were acknowledged", show_count(counts.acknowledged));
     }
     demo->repeated = found.repeated;
@@ -470,7 +470,7 @@ static int demo_run(struct cli *cli)
     snprintf(server, sizeof server, "%s/lockstep", dirname(own));
     if (cluster_temporary(cli->values[DIR], "demo", directory, sizeof directory, why) != 0)
         return cli_fail(cli, EXIT_USAGE, "demo", "", "%s", why);
-    (void)cli_signals_open(); /* for cluster_interrupted() */
+    (void)cli_signals_open(); /* for cli_interrupted() */
     demo.began_ns = cli_now_ns();
     struct cluster_options options = {
         .directory = directory,
