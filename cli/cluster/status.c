@@ -15,6 +15,7 @@
 
 #include "base/text.h"
 #include "cli/common/prose.h"
+#include "cli/shards/group_client.h"
 #include "statemachine/runtime.h"
 
 enum { STATUS_TEXT_BYTES = 1024, STATUS_INDENT = 3 };
@@ -38,6 +39,35 @@ Lockstep__V1__OverviewResponse *status_ask(const struct cli *cli, struct lockste
     return NULL;
 }
 
+/* A node with an empty data directory knows nothing about the cluster. If `first` comes from such a node, replace it
+ * with the overview of the first endpoint that is a member, if there is one. Each endpoint gets a client of its own,
+ * because a client with several endpoints would prefer the empty node to a member that is slow to connect. */
+static Lockstep__V1__OverviewResponse *status_prefer_member(const struct cli *cli, const char *endpoints,
+                                                            Lockstep__V1__OverviewResponse *first)
+{
+    if (first == NULL || first->cluster->id[0] != 0) return first;
+
+    for (const char *at = endpoints; *at != 0;) {
+        char endpoint[LOCKSTEP_ENDPOINT_BYTES_MAX];
+        const size_t bytes = strcspn(at, ", ");
+        snprintf(endpoint, sizeof endpoint, "%.*s", (int)bytes, at);
+        at += bytes + strspn(at + bytes, ", ");
+
+        struct lockstep_client *client;
+        struct admin_failure failure;
+        if (bytes == 0 || cli_open_client(endpoint, cli->timeout_ms, &client, NULL, 0) != 0) continue;
+        Lockstep__V1__OverviewResponse *other = status_ask(cli, client, &failure);
+        lockstep_client_close(client);
+
+        if (other != NULL && other->cluster->id[0] != 0) {
+            admin_free(first);
+            return other;
+        }
+        admin_free(other);
+    }
+    return first;
+}
+
 /* Ask the cluster of --to, and return the exit code of `show`. */
 static int status_call(struct cli *cli, int (*show)(const struct cli *, const Lockstep__V1__OverviewResponse *))
 {
@@ -49,6 +79,7 @@ static int status_call(struct cli *cli, int (*show)(const struct cli *, const Lo
 
     Lockstep__V1__OverviewResponse *overview = status_ask(cli, client, &failure);
     lockstep_client_close(client);
+    overview = status_prefer_member(cli, group_client_endpoints(cli), overview);
     code = overview != NULL ? show(cli, overview) : admin_fail(cli, &failure);
     admin_free(overview);
     return code;
@@ -322,6 +353,7 @@ static Lockstep__V1__OverviewResponse *status_ask_shard(const struct cli *cli, c
     if (cli_open_client(shard->endpoints, cli->timeout_ms, &client, why, capacity) != 0) return NULL;
     Lockstep__V1__OverviewResponse *overview = status_ask(cli, client, &failure);
     lockstep_client_close(client);
+    overview = status_prefer_member(cli, shard->endpoints, overview);
 
     const Lockstep__V1__Application *application = overview != NULL ? overview->application : NULL;
     if (application != NULL && application->shard != NULL && application->shard->number == shard->number)

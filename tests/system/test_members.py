@@ -104,6 +104,14 @@ class Replace(Members):
         code, _, errors = cluster.member("add", emptied.name, *addresses)
         self.assertEqual(code, 5, errors)
         self.assertIn(f"lockstep member replace {emptied.name}", errors)
+
+        # The emptied node is the first endpoint, but only a member knows the cluster.
+        code, out, errors = process.run_through_stalls(
+            [settings.PROGRAM, "status", "--to", ",".join(cluster.endpoints()), "-o", "json"]
+        )
+        self.assertEqual(code, 0, errors)
+        self.assertNotEqual(json.loads(out)["node"], emptied.name)
+
         cluster.change("replace", emptied.name)
         cluster.wait_equal()
 
