@@ -43,7 +43,14 @@ struct node_overview {
 /* The state machine that could be asked now; NULL = none. A replay would show work that was finished long ago. */
 static struct child *application_child(const struct health *health)
 {
-    return node_machine_is_starting(&health->apply) ? NULL : health->machine->child;
+    if (node_machine_is_starting(&health->apply)) return NULL;
+
+    /* A new member starts with an empty log, and replays the cluster's past at least up to its own admission. After a
+     * recovery, the log may end before that entry. */
+    const raft_index known_index = node_configuration_committed_or_joined(&health->replication)->index;
+    const raft_index admitted_index = MIN(health->identity.joined.index, known_index);
+    struct child *child = health->machine->child;
+    return child->status.applied_index >= admitted_index ? child : NULL;
 }
 
 /* Whether to request new figures from the state machine. */

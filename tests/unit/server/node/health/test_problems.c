@@ -873,6 +873,28 @@ TEST_LOOP(overwritten_figures_show_no_wrong_name_and_no_impossible_count, 0, 2) 
     ck_assert_uint_eq(shown_figures->types[0].phase_count, 0);
 }
 
+TEST(a_new_member_takes_no_figures_from_the_state_before_its_admission)
+{
+    begin();
+    trickle(1);
+    emptied(true);
+    network_slow(true);
+    (void)cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_REPLACE, follower, 10 * SECOND);
+
+    const struct node *node = cluster_node(cluster, follower);
+    const struct child *child = NULL;
+    for (unsigned ms = 0; child == NULL || child->channel.board->application_step == APPLICATION_NEVER_WANTED; ms++) {
+        ck_assert_uint_lt(ms, 10000);
+        cluster_run(cluster, CLUSTER_MS);
+        child = node->machine->child;
+    }
+
+    ck_assert_uint_gt(node->identity.joined.index, 0);
+    ck_assert_uint_ge(child->status.applied_index, node->identity.joined.index);
+    network_slow(false);
+    cluster_run(cluster, 5 * SECOND);
+}
+
 TEST(timers_are_stopped_at_what_the_disks_hold_and_the_next_leader_knows_the_quota) /* J11 */
 {
     begin();
