@@ -406,8 +406,20 @@ int identity_open(const struct disk *disk, const char *path, const char *name, u
     return rc;
 }
 
+/* Whether a node was started in this directory, but has neither joined a cluster nor begun to bootstrap one. Such a
+ * node has no votes and no log (I2). */
+static bool directory_never_joined(struct identity_directory *directory)
+{
+    struct identity identity;
+    const char *other;
+    bool alike;
+    char why[1];
+    return identity_load(directory, &identity, &alike, why, sizeof why) == 0 && identity.state == IDENTITY_FRESH &&
+           others_absent(directory, &other, why, sizeof why) == 0;
+}
+
 /* Flush the directory's name, and check that the directory has no file of a node. */
-static int directory_check_unused(const struct identity_directory *directory, char *why, size_t why_capacity)
+static int directory_check_unused(struct identity_directory *directory, char *why, size_t why_capacity)
 {
     const char *other = "identity";
     int rc = storage_name_flush(directory->disk, directory->path);
@@ -417,7 +429,12 @@ static int directory_check_unused(const struct identity_directory *directory, ch
                          directory->path, lockstep_error_text(rc));
 
     if (rc == 0) rc = others_absent(directory, &other, why, why_capacity);
-    if (rc == LOCKSTEP_EEXIST)
+    if (rc == LOCKSTEP_EEXIST && directory_never_joined(directory))
+        snprintf(why, why_capacity,
+                 "data directory %s: a node was started here, but it never joined a cluster and has no data; nothing "
+                 "was changed: delete %s/identity, and repeat the command",
+                 directory->path, directory->path);
+    else if (rc == LOCKSTEP_EEXIST)
         snprintf(why, why_capacity,
                  "data directory %s: already contains a node's files ('%s'); nothing was changed: specify an empty or "
                  "new directory",

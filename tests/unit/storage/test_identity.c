@@ -152,6 +152,24 @@ TEST(directory_in_use_is_refused) /* J14 */
     ck_assert_ptr_nonnull(strstr(why, "in use by another process"));
 }
 
+TEST(only_an_identity_that_never_joined_is_said_to_be_disposable)
+{
+    struct identity_directory *claimed;
+    ck_assert_int_eq(open_as("n1"), 0);
+    identity_close(directory);
+    ck_assert_int_eq(identity_claim(disk_posix(), path, &claimed, why, sizeof why), LOCKSTEP_EEXIST);
+    ck_assert_ptr_nonnull(strstr(why, "never joined"));
+
+    ck_assert_int_eq(open_as("n1"), 0);
+    identity.state = IDENTITY_PENDING;
+    identity.bootstrap = bootstrap();
+    ck_assert_int_eq(identity_store(directory, &identity), 0);
+    identity_close(directory);
+    directory = NULL;
+    ck_assert_int_eq(identity_claim(disk_posix(), path, &claimed, why, sizeof why), LOCKSTEP_EEXIST);
+    ck_assert_ptr_null(strstr(why, "delete"));
+}
+
 TEST(directory_of_another_node_is_refused) /* J14 */
 {
     ck_assert_int_eq(open_as("n1"), 0);
