@@ -249,9 +249,6 @@ static int member_command_run(struct cli *cli)
         run.change.peer = (char *)cli->values[FLAG_PEER];
     }
 
-    if (change == CHANGE(ADD) && (run.change.client == NULL || run.change.peer == NULL))
-        return cli_fail(cli, EXIT_USAGE, cli->command->name, "give --client HOST:PORT and --peer HOST:PORT",
-                        "%s is missing", run.change.client == NULL ? "--client" : "--peer");
     if (change == CHANGE(MOVE) && run.change.client == NULL && run.change.peer == NULL)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "give --client HOST:PORT, --peer HOST:PORT or both",
                         "its new address is missing");
@@ -280,8 +277,8 @@ static int member_command_run(struct cli *cli)
     "  6  the change did not finish in time, or its outcome is unknown\n"
 
 static const struct cli_flag add_flags[] = {
-    [FLAG_CLIENT] = {"client", "HOST:PORT", "the node's client address"},
-    [FLAG_PEER] = {"peer", "HOST:PORT", "the node's peer address"},
+    [FLAG_CLIENT] = {"client", "HOST:PORT", "the node's client address; default: from the leader's configuration file"},
+    [FLAG_PEER] = {"peer", "HOST:PORT", "the node's peer address; default: from the leader's configuration file"},
     [FLAG_LEARNER] = {"learner", NULL, "do not promote the node: it replicates the log, but does not vote"},
     [FLAG_PRIORITY] = {"priority", "0..255", "a member with a higher priority is preferred as leader"},
     {NULL, NULL, NULL},

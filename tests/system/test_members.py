@@ -304,7 +304,7 @@ class Refusals(Members):
                 self.assertIn(text, errors)
             say(errors.strip().splitlines()[-1])
 
-        refused(2, ("add", "n4"), "--client is missing")
+        refused(5, ("add", "n4"), "lockstep member add n4 --client HOST:PORT --peer HOST:PORT")
         refused(5, ("remove", "n7"), "no member is named n7")
         refused(5, ("add", "n7", "--client", follower.client_endpoint, "--peer", "127.0.0.1:1"), "already")
 

@@ -76,8 +76,6 @@ static const char *request_read(const Lockstep__V1__ChangeMemberRequest *from, s
     /* Check the fields that each kind of change requires. */
     if (ret->kind == NODE_CHANGE_REPLACE && ret->old_name[0] == 0)
         return "the name of the member to replace is missing";
-    if (ret->kind == NODE_CHANGE_ADD && (ret->client[0] == 0 || ret->peer[0] == 0))
-        return "the client or the peer address is missing";
     if (ret->kind == NODE_CHANGE_MOVE && ret->client[0] == 0 && ret->peer[0] == 0)
         return "the client and the peer address are missing";
     return request_find_unused_field(ret);

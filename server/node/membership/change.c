@@ -772,6 +772,28 @@ static void begin_add(struct membership *membership)
         begin_promote(membership, taken);
 }
 
+/* Begins `member add`. Addresses that the request omits come from this node's configuration file, unless the node is
+ * already a member. */
+static void begin_add_with_defaults(struct membership *membership)
+{
+    struct node_change_request *r = &membership->change->request;
+    const struct configuration *now = &node_configuration_latest(&membership->replication)->configuration;
+    const struct node_member_options *listed = node_listed_find(&membership->replication, r->name);
+    const bool lacks_address = !configuration_has_name(now, r->name) && (r->client[0] == 0 || r->peer[0] == 0);
+
+    if (lacks_address && listed == NULL) {
+        change_end(membership, LOCKSTEP_EINVAL,
+                   "%s was not in the leader's configuration file when the leader started; give its addresses: "
+                   "lockstep member add %s --client HOST:PORT --peer HOST:PORT",
+                   r->name, r->name);
+        return;
+    }
+
+    if (lacks_address && r->client[0] == 0) snprintf(r->client, sizeof r->client, "%s", listed->client);
+    if (lacks_address && r->peer[0] == 0) snprintf(r->peer, sizeof r->peer, "%s", listed->peer);
+    begin_add(membership);
+}
+
 /* Distinguishes a repeated request from a mistyped name. The configuration records only the names of removed
  * members, so any id is accepted. */
 static bool change_names_former_member(const struct configuration *now, const char *name)
@@ -899,7 +921,7 @@ void node_change_begin_step(struct membership *membership)
     if (!raft_is_leader(membership->raft)) return; /* node_change_step() reports the lost leadership */
 
     switch (c->request.kind) {
-    case NODE_CHANGE_ADD: begin_add(membership); break;
+    case NODE_CHANGE_ADD: begin_add_with_defaults(membership); break;
     case NODE_CHANGE_REPLACE: begin_replace(membership); break;
     case NODE_CHANGE_MOVE:
     case NODE_CHANGE_SET_PRIORITY:

@@ -221,8 +221,7 @@ void node_peer_request_refused(struct replication *replication, unsigned number)
     replication->peers->table[number].was_refused = true;
 }
 
-/* The member of this name in this node's configuration file; NULL = none. */
-static const struct node_member_options *listed_find(const struct replication *replication, const char *name)
+const struct node_member_options *node_listed_find(const struct replication *replication, const char *name)
 {
     for (uint32_t k = 0; k < replication->listed_count; k++)
         if (strcmp(replication->peers->listed[k].name, name) == 0) return &replication->peers->listed[k];
@@ -245,7 +244,7 @@ static bool name_is_trusted(const struct replication *replication, const char *n
 
 bool node_name_is_listed(const struct replication *replication, const char *name)
 {
-    return listed_find(replication, name) != NULL || name_is_trusted(replication, name);
+    return node_listed_find(replication, name) != NULL || name_is_trusted(replication, name);
 }
 
 /* Records a rejected claim of membership. Returns for how long the peer has been repeating it. */
@@ -284,7 +283,7 @@ static int provisional_name_check(struct replication *replication, const char *n
 
     /* The file may be outdated, so it cannot overrule a removal in the log. */
     bool was_removed = configuration_has_removed(settled, name);
-    if (!was_removed && listed_find(replication, name) != NULL) return 0;
+    if (!was_removed && node_listed_find(replication, name) != NULL) return 0;
 
     /* A fresh node rejects with a temporary error at first. The peer may be a leader that is running `member add`,
      * and EDENIED would make that command fail just before the listed nodes have told us the leader's name. */
@@ -386,7 +385,7 @@ static bool peers_differ_from_file(const struct replication *replication, const 
     if (logged == NULL || !member_is_at(logged, own->said_client, own->said_peer)) return true;
 
     for (uint32_t i = 0; replication->peers->is_confirmed && i < known->member_count; i++) {
-        const struct node_member_options *listed = listed_find(replication, known->members[i].name);
+        const struct node_member_options *listed = node_listed_find(replication, known->members[i].name);
         if (listed != NULL && !member_is_at(&known->members[i], listed->client, listed->peer)) return true;
     }
 
@@ -418,7 +417,7 @@ static struct node_member_options member_addresses(const struct replication *rep
                                                    const struct configuration_member *member)
 {
     const struct node_peer *row = &replication->peers->table[number];
-    const struct node_member_options *listed = listed_find(replication, member->name);
+    const struct node_member_options *listed = node_listed_find(replication, member->name);
     struct node_member_options ret = {.client = "", .peer = ""};
 
     if (!replication->peers->is_displaced) {
@@ -572,7 +571,7 @@ static bool peer_stays(const struct replication *replication, unsigned peer, con
 /* The peer address that this node's configuration file gives for this peer; "" = none. */
 static const char *listed_address(const struct replication *replication, unsigned peer)
 {
-    const struct node_member_options *listed = listed_find(replication, replication->options.members[peer].name);
+    const struct node_member_options *listed = node_listed_find(replication, replication->options.members[peer].name);
     return listed != NULL ? listed->peer : "";
 }
 
@@ -1236,7 +1235,7 @@ static void warn_of_differences(const struct replication *replication, struct no
             continue;
         }
 
-        const struct node_member_options *listed = listed_find(replication, m->name);
+        const struct node_member_options *listed = node_listed_find(replication, m->name);
         if (listed == NULL)
             node_warn(ret, PROBLEM_SETTINGS_CHANGING, "member %.63s is not in the configuration file", m->name);
         else if (strcmp(listed->peer, m->peer) != 0)

@@ -459,6 +459,8 @@ bool node_claims_are_open(const struct replication *replication);
 bool node_name_is_listed(const struct replication *replication, const char *name);
 /* The advice to run `member move`, if the cluster knows another address of this node; NULL = the address is right. */
 const char *node_peers_move_advice(const struct replication *replication);
+/* The member of this name in this node's configuration file; NULL = none. */
+const struct node_member_options *node_listed_find(const struct replication *replication, const char *name);
 /* If a member's own addresses differ from the configuration's, write the command that corrects them. False: they
  * agree, or the member's addresses are not known. */
 bool node_peer_advise_move(const struct replication *replication, unsigned peer, struct problem_text *ret);
