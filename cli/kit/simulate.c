@@ -147,19 +147,27 @@ static int simulator_write(const struct script_runner *runner, int32_t kind, con
 }
 
 /* An installed simulator is next to this binary. In a build directory, the simulator is in kit/sim. */
-_Noreturn static void simulator_execute(const char **arguments)
+bool simulator_find(char ret_path[PATH_MAX])
 {
     static const char *const places[] = {"", "/kit/sim"};
-    char program[PATH_MAX] = "", path[ARGUMENT_BYTES];
+    char program[PATH_MAX] = "";
+    (void)!readlink("/proc/self/exe", program, sizeof program - 1);
+    const char *directory = dirname(program);
+
+    for (size_t i = 0; i < sizeof places / sizeof places[0]; i++) {
+        const int size = snprintf(ret_path, PATH_MAX, "%s%s/lockstep-sim", directory, places[i]);
+        if (size < PATH_MAX && access(ret_path, X_OK) == 0) return true;
+    }
+    return false;
+}
+
+_Noreturn static void simulator_execute(const char **arguments)
+{
+    char path[PATH_MAX];
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     (void)dup2(STDERR_FILENO, STDOUT_FILENO); /* keep standard output for -o json */
 
-    (void)!readlink("/proc/self/exe", program, sizeof program - 1);
-    const char *folder = dirname(program);
-    for (size_t i = 0; i < sizeof places / sizeof places[0]; i++) {
-        snprintf(path, sizeof path, "%s%s/%s", folder, places[i], arguments[0]);
-        (void)execv(path, (char *const *)arguments);
-    }
+    if (simulator_find(path)) (void)execv(path, (char *const *)arguments);
     _exit(NOT_EXECUTED);
 }
 

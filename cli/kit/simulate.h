@@ -4,6 +4,8 @@
 #ifndef LOCKSTEP_CLI_KIT_SIMULATE_H
 #define LOCKSTEP_CLI_KIT_SIMULATE_H
 
+#include <limits.h>
+
 #include "kit/testing/script_runner.h"
 
 /* The parts of a script that the simulator cannot run, each with the reason. */
@@ -14,6 +16,9 @@ struct omissions {
 
 /* Add a text unless the list has it. */
 void omissions_add(struct omissions *omissions, const char *format, ...) __attribute__((format(printf, 2, 3)));
+
+/* Write the path of lockstep-sim. Returns false if it is not installed with this binary. */
+bool simulator_find(char ret_path[PATH_MAX]);
 
 /* Simulate clusters whose clients send the commands and queries of the script runner's history, and add the others to
  * `omissions`. The simulator prints to standard error. Returns NULL, or the reason for a failure.

@@ -118,6 +118,15 @@ static int test_read_script(struct machine_test *test, const char *path)
     return EXIT_OK;
 }
 
+static int test_check_simulator(const struct cli *cli)
+{
+    char path[PATH_MAX];
+    if (simulator_find(path)) return EXIT_OK;
+    return cli_fail(cli, EXIT_USAGE, "--simulate",
+                    "install it in the same directory as lockstep; in a source checkout, run ./dev build",
+                    "lockstep-sim is missing");
+}
+
 static int test_open(struct machine_test *test, const struct cli *cli)
 {
     uint32_t seed = 1;
@@ -129,6 +138,7 @@ static int test_open(struct machine_test *test, const struct cli *cli)
     if (rc == EXIT_OK) rc = cli_number(cli, FLAG_ROUNDS, 1, 1000000, &test->rounds);
     if (rc == EXIT_OK) rc = cli_number(cli, FLAG_LENGTH, 1, 100000, &test->length);
     if (rc == EXIT_OK) rc = cli_number(cli, FLAG_SIMULATE, 1, 1000000, &test->simulations);
+    if (rc == EXIT_OK && test->simulations > 0) rc = test_check_simulator(cli);
     if (rc == EXIT_OK)
         rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX,
                           &test->machine.call_timeout_ns);

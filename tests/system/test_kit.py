@@ -215,6 +215,13 @@ class Commands(KitCase):
             "line 2: apply() ended with signal 6 (Aborted)", self.machine("run machine.so", 1, lines, "crash")
         )
 
+    def test_a_missing_simulator_is_reported_before_any_probe_runs(self):
+        alone = shutil.copy(settings.PROGRAM, self.directory)
+        words = [alone, "machine", "test", settings.BUILD / "kv.so", "-", "--simulate", "1"]
+        code, out, errors = process.run(words, settings.timeout(60), stdin=b"put a 1\n")
+        self.assertEqual((code, out), (2, ""), errors)
+        self.assertRegex(errors, r"(?s)lockstep-sim is missing.*\./dev build")
+
     def test_wrong_input_is_explained(self):
         self.build("machine")
         self.file("taken.txt").touch()
