@@ -3,7 +3,7 @@
  *
  * An expectation is first compared as text, where "..." matches anything and repeated spaces do not count. The
  * response of a service gets a second chance: both sides are converted to protobuf and back, so that field order and
- * alternative JSON spellings do not matter. */
+ * alternative JSON spellings do not matter. Before that, each "..." is replaced with its part of the response. */
 #include "cli/kit/expectations.h"
 
 #include <fnmatch.h>
@@ -11,6 +11,8 @@
 #include <stdlib.h>
 
 #define OPEN_PART "..."
+
+enum { NESTING_MAX = 100 }; /* protobuf rejects deeper JSON */
 
 /* --- text --- */
 
@@ -48,32 +50,143 @@ static bool expectation_matches_text(struct slice expected, struct slice found)
 
 /* --- the JSON of a response --- */
 
-static bool expectation_names_field(struct slice object, struct slice wanted)
+/* An expectation is not valid JSON, so these functions only follow strings and brackets. They pass malformed text
+ * on to the transcoder, which explains the mistake. */
+
+static struct slice expectation_trim(struct slice text)
 {
-    char why[WHY_BYTES];
-    struct scan scan = scan_of(object.data, object.size, why);
-    for (struct slice name, value; scan_any_field(&scan, &name, &value);)
-        if (slice_equals(name, wanted)) return true;
-    return false;
+    struct scan scan = scan_of(text.data, text.size, NULL);
+    text = scan_rest(&scan);
+    while (text.size > 0 && (unsigned char)text.data[text.size - 1] <= ' ') text.size--;
+    return text;
 }
 
-/* Copy the expected object. A trailing `, ...}` is replaced with the found fields that the expectation omits. */
-static void expectation_complete(struct slice expected, struct slice found, struct buffer *to)
+/* Take the text up to the next separator that is outside all strings and brackets. */
+static struct slice expectation_split(struct slice *rest, char separator)
 {
-    char why[WHY_BYTES];
-    const char *comma = memrchr(expected.data, ',', expected.size), *end = expected.data + expected.size;
-    const char *tail = comma != NULL ? comma + 1 + strspn(comma + 1, " ") : end;
-    if (strcmp(tail, OPEN_PART "}") != 0 && strcmp(tail, OPEN_PART " }") != 0) {
-        kit_append(to, expected);
-        return;
+    size_t at = 0;
+    bool is_quoted = false;
+    for (int depth = 0; at < rest->size; at++) {
+        const char byte = rest->data[at];
+        if (byte == '\\' && at + 1 < rest->size) at++;
+        if (byte == '"') is_quoted = !is_quoted;
+        if (is_quoted) continue;
+
+        if (byte == separator && depth == 0) break;
+        if (byte == '{' || byte == '[') depth++;
+        if (byte == '}' || byte == ']') depth--;
     }
 
-    struct scan scan = scan_of(found.data, found.size, why);
-    kit_append(to, slice_between(expected.data, comma));
-    for (struct slice name, value; scan_any_field(&scan, &name, &value);)
-        if (!expectation_names_field(expected, name))
-            kit_print(to, ",\"%.*s\":%.*s", SLICE_WHOLE(name), SLICE_WHOLE(value));
-    kit_print(to, "}");
+    const struct slice taken = {rest->data, at};
+    const size_t skipped = at < rest->size ? at + 1 : at;
+    *rest = expectation_trim((struct slice){rest->data + skipped, rest->size - skipped});
+    return expectation_trim(taken);
+}
+
+static bool expectation_is_enclosed(struct slice value, const char brackets[2])
+{
+    return value.size >= 2 && value.data[0] == brackets[0] && value.data[value.size - 1] == brackets[1];
+}
+
+/* The text between the brackets. A value of another kind has no items. */
+static struct slice expectation_items(struct slice value, const char brackets[2])
+{
+    if (!expectation_is_enclosed(value, brackets)) return slice_of("");
+    return expectation_trim((struct slice){value.data + 1, value.size - 2});
+}
+
+static size_t expectation_count_items(struct slice items)
+{
+    size_t count = 0;
+    for (; items.size > 0; count++) (void)expectation_split(&items, ',');
+    return count;
+}
+
+/* The value of the field with this quoted name, or empty text. */
+static struct slice expectation_find_field(struct slice fields, struct slice name)
+{
+    while (fields.size > 0) {
+        struct slice field = expectation_split(&fields, ',');
+        if (slice_equals(expectation_split(&field, ':'), name)) return field;
+    }
+    return slice_of("");
+}
+
+/* Write a comma, unless the item is the first of its object or list. */
+static void expectation_begin_item(struct buffer *to)
+{
+    const uint8_t last = buffer_bytes(to)[buffer_count(to) - 1];
+    if (last != '{' && last != '[') kit_print(to, ",");
+}
+
+static void expectation_complete(struct slice expected, struct slice found, unsigned depth, struct buffer *to);
+
+/* In an object, "..." stands for the fields that the expectation does not name. */
+static void expectation_complete_fields(struct slice expected, struct slice found, unsigned depth, struct buffer *to)
+{
+    bool is_open = false;
+    for (struct slice rest = expected; rest.size > 0;) {
+        struct slice field = expectation_split(&rest, ',');
+        if (slice_is(field, OPEN_PART)) {
+            is_open = true;
+            continue;
+        }
+
+        const struct slice name = expectation_split(&field, ':');
+        expectation_begin_item(to);
+        kit_print(to, "%.*s:", SLICE_WHOLE(name));
+        expectation_complete(field, expectation_find_field(found, name), depth, to);
+    }
+
+    while (is_open && found.size > 0) {
+        struct slice field = expectation_split(&found, ',');
+        const struct slice name = expectation_split(&field, ':');
+        if (expectation_find_field(expected, name).size > 0) continue;
+
+        expectation_begin_item(to);
+        kit_print(to, "%.*s:%.*s", SLICE_WHOLE(name), SLICE_WHOLE(field));
+    }
+}
+
+/* In a list, "..." stands for the items that the others leave over. With two of them the positions would be
+ * ambiguous, so the second stays in the text, and the transcoder rejects it. */
+static void expectation_complete_list(struct slice expected, struct slice found, unsigned depth, struct buffer *to)
+{
+    for (bool is_open = false; expected.size > 0;) {
+        const struct slice item = expectation_split(&expected, ',');
+        if (!slice_is(item, OPEN_PART)) {
+            expectation_begin_item(to);
+            expectation_complete(item, expectation_split(&found, ','), depth, to);
+            continue;
+        }
+
+        if (is_open) kit_append(to, item);
+        is_open = true;
+
+        const size_t later_count = expectation_count_items(expected);
+        for (size_t left = expectation_count_items(found); left > later_count; left--) {
+            expectation_begin_item(to);
+            kit_append(to, expectation_split(&found, ','));
+        }
+    }
+}
+
+/* Copy the expected value, and replace each "..." with its part of the found value, which is empty if absent. */
+static void expectation_complete(struct slice expected, struct slice found, unsigned depth, struct buffer *to)
+{
+    if (depth < NESTING_MAX && expectation_is_enclosed(expected, "{}")) {
+        kit_print(to, "{");
+        expectation_complete_fields(expectation_items(expected, "{}"), expectation_items(found, "{}"), depth + 1, to);
+        kit_print(to, "}");
+    } else if (depth < NESTING_MAX && expectation_is_enclosed(expected, "[]")) {
+        kit_print(to, "[");
+        expectation_complete_list(expectation_items(expected, "[]"), expectation_items(found, "[]"), depth + 1, to);
+        kit_print(to, "]");
+    } else if (expected.size > 0 && expectation_matches_text(expected, found)) {
+        kit_append(to, found.size > 0 ? found : slice_of("null"));
+    } else {
+        kit_append(to, expected);
+    }
 }
 
 /* Compare two JSON objects in canonical form. Sets `why` if the expectation is not a valid response. */
@@ -81,9 +194,9 @@ static bool expectation_matches_json(const struct machine_under_test *machine, c
                                      struct slice expected, struct slice found, char why[WHY_BYTES])
 {
     struct buffer json = {0}, spelled[2] = {0};
-    if (method == NULL || expected.data[0] != '{' || !slice_is_json_object(found)) return false;
+    if (method == NULL || expected.data[0] != '{' || !expectation_is_enclosed(found, "{}")) return false;
 
-    expectation_complete(expected, found, &json);
+    expectation_complete(expected, found, 0, &json);
     const bool matches = call_response_respell(machine, method, slice_of_buffer(&json), &spelled[0], why) &&
                          call_response_respell(machine, method, found, &spelled[1], why) &&
                          slice_equals(slice_of_buffer(&spelled[0]), slice_of_buffer(&spelled[1]));

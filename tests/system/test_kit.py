@@ -569,11 +569,34 @@ class CppStarters(Starters):
 
     language_flag = "--cpp"
 
+    def check_nested_expectations(self):
+        call = r'Put {"key":"r","tags":{"a":"1"},"replies":[{"key":"x","text":"\"],"},{"key":"y"},{"key":"z"}]}'
+        right = [
+            '{"replies":[{"key":"x", ...}, ...], ...}',
+            '{..., "replies": [..., {"key": "z"}], "tags": {...}}',
+            '{"replies":[{...}, {"key":"y", ...}, ..., {"key":"z"}], "key":"r", "tags":...}',
+            r'{"replies":[{"text":"\"...", "key":"x", "replies":[...]}, ...], ...}',
+        ]
+        wrong = [
+            '{"replies":[{"key":"y", ...}, ...], ...}',
+            '{"replies":[{"key":"x"}, ...], ...}',
+            '{"replies":[{"key":"x", ...}], "key":"r", ...}',
+            '{"replies":[{...}, {...}, {...}, {...}, ...], ...}',
+            '{"replies":[...]}',
+            '{"replies":[..., {"key":"z"}, ...], ...}',
+            '{"replies":[{"colour":"x", ...}, ...], ...}',
+        ]
+
+        lines = "".join(f"{call}\n= {expected}\n" for expected in right + wrong)
+        results = map(json.loads, self.machine("run notes.so -o json", 1, lines).splitlines())
+        self.assertEqual([result["expected"] for result in results if result.get("holds")], right)
+
     def test_the_header_stores_loads_and_scans(self):
         for name in "notes.cpp", "notes.proto", "notes.txt":
             shutil.copy(settings.SOURCE / "tests/system/state_hpp" / name, self.directory)
         self.machine("build notes.cpp notes.proto '--flags=-O0 -g1 -Wextra -Werror'")
         self.machine("run notes.so notes.txt")
+        self.check_nested_expectations()
 
         # The order of a protobuf map differs between processes, unless the header sorts it.
         tags = ",".join(f'"{key}":"{{1..9}}"' for key in "abcdefgh")
