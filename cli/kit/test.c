@@ -27,6 +27,7 @@ enum {
     FLAG_SEED,
     FLAG_GDB
 };
+enum { REFUSED_PERCENT_NOTED = 80 }; /* a good script also has many rejections, often more than half */
 #define SKIP_NAMES                                                                                                     \
     "pointers, queries, timers, responses, faults, addresses, cycles, processes, invariant, batches, snapshots, "      \
     "quota, order, limits, delays, upgrade, answers, symbols"
@@ -172,19 +173,28 @@ static void test_close(struct machine_test *test)
 
 /* --- rounds --- */
 
-/* Replace test->script with a new script, and record a run. Without a file of lines, the script is generated from
- * the rules of the entities. */
-static void test_record(struct machine_test *test, const struct machine_under_test *recorded, bool keeps_order,
-                        struct recording *ret)
+/* Replace test->script with a new script of up to `length` random lines, and record a run. Without a file of lines,
+ * the script is generated from the rules of the entities. */
+static void test_record(struct machine_test *test, const struct machine_under_test *recorded, uint64_t round,
+                        uint64_t length, struct recording *ret)
 {
+    /* Alternate between the file's order, which reaches the intended states, and a random order. */
+    const bool has_file = SCRIPT_COUNT(test->patterns) > 0;
+    const bool keeps_order = round % 2 == 0;
+
     script_close(&test->script);
-    if (SCRIPT_COUNT(test->patterns) == 0)
-        script_generate(&test->script, recorded, &test->random, test->length);
+    if (!has_file)
+        script_generate(&test->script, recorded, &test->random, length);
     else if (keeps_order)
         script_follow(&test->script, &test->patterns, &test->random);
     else
-        script_draw(&test->script, recorded, &test->patterns, &test->random, test->length);
-    recording_open(ret, recorded, &test->script);
+        script_draw(&test->script, recorded, &test->patterns, &test->random, length);
+
+    /* The first random round always runs to its end, in case a deep state lies beyond many rejections. */
+    if (has_file && !keeps_order && round > 1)
+        recording_open_until_stalled(ret, recorded, &test->script);
+    else
+        recording_open(ret, recorded, &test->script);
 }
 
 /* Whether an event is a dead letter worth a warning. A generated worker's answer often does not fit its job, which
@@ -205,7 +215,7 @@ static void test_count(struct machine_test *test, const struct interaction *inte
 
     if (interaction->kind == LOCKSTEP_FROM_CLIENT) {
         test->commands++;
-        if (result.number != 0 && !interaction_is_pending(interaction)) test->refusals++;
+        if (interaction_is_rejected(interaction)) test->refusals++;
     }
     if (interaction->kind == LOCKSTEP_TICK && !interaction->is_hidden) test->ticks++;
     if (interaction->kind == INTERACTION_QUERY && interaction->deferred_by == 0) test->queries++;
@@ -229,36 +239,47 @@ static void test_count(struct machine_test *test, const struct interaction *inte
     }
 }
 
+/* Run the probes in the bit set `wanted` on a recording, until one fails. */
+static void test_probe(struct machine_test *test, struct recording *recording, uint32_t wanted)
+{
+    recording->limits_counts = &test->limits;
+    recording->delayed_dead_letters = &test->delayed_dead_letters;
+
+    /* With entities, the first interaction is the kit's own. */
+    const size_t first = recording->runner.machine->info.type_count > 0 ? 1 : 0;
+    for (size_t i = first; i < HISTORY_COUNT(recording->runner); i++) test_count(test, &HISTORY(recording->runner)[i]);
+
+    struct failure *failure = &test->failure;
+    for (unsigned i = 0; failure->probe == NULL && probes[i].name != NULL; i++)
+        if ((wanted >> i & 1) != 0 && probe_finds(&probes[i], recording, &test->machine, &failure->violation))
+            failure->probe = &probes[i];
+}
+
 /* Run rounds with the probes in the bit set `wanted`, until one fails or the requested number is reached. */
 static void test_rounds(struct machine_test *test, struct machine_under_test *recorded, uint32_t wanted)
 {
     struct failure *failure = &test->failure;
-    for (uint64_t round = 0; wanted != 0 && failure->probe == NULL && round < test->rounds; round++) {
-        /* Alternate between the file's order, which reaches the intended states, and a random order. */
-        struct recording recording;
-        test_record(test, recorded, round % 2 == 0, &recording);
-        recording.limits_counts = &test->limits;
-        recording.delayed_dead_letters = &test->delayed_dead_letters;
+    if (wanted == 0 || failure->probe != NULL) return;
 
-        /* With entities, the first interaction is the kit's own. */
-        const size_t first = recorded->info.type_count > 0 ? 1 : 0;
-        for (size_t i = first; i < HISTORY_COUNT(recording.runner); i++)
-            test_count(test, &HISTORY(recording.runner)[i]);
-
-        for (unsigned i = 0; failure->probe == NULL && probes[i].name != NULL; i++)
-            if ((wanted >> i & 1) != 0 && probe_finds(&probes[i], &recording, &test->machine, &failure->violation))
-                failure->probe = &probes[i];
-        recording_close(&recording);
-        if (failure->probe == NULL) continue;
-
-        kit_append(&failure->lines, slice_of_buffer(&test->script));
-        failure_shrink(failure, recorded, &test->machine, wanted);
-
-        /* In an upgrade test, either version may have crashed. */
-        const struct backtrace *backtrace = &failure->violation.backtrace;
-        machine_under_test_resolve(version_same(&backtrace->file, &recorded->file.id) ? recorded : &test->machine,
-                                   backtrace, &test->frames);
+    for (uint64_t round = 0; failure->probe == NULL && round < test->rounds; round++) {
+        /* A script that has used up its ids tests nothing more, so spend the round's other lines on an empty state. */
+        for (uint64_t left = test->length; failure->probe == NULL && left > 0;) {
+            struct recording recording;
+            test_record(test, recorded, round, left, &recording);
+            test_probe(test, &recording, wanted);
+            left = recording.is_stalled ? left - recording.line_count : 0;
+            recording_close(&recording);
+        }
     }
+    if (failure->probe == NULL) return;
+
+    kit_append(&failure->lines, slice_of_buffer(&test->script));
+    failure_shrink(failure, recorded, &test->machine, wanted);
+
+    /* In an upgrade test, either version may have crashed. */
+    const struct backtrace *backtrace = &failure->violation.backtrace;
+    machine_under_test_resolve(version_same(&backtrace->file, &recorded->file.id) ? recorded : &test->machine,
+                               backtrace, &test->frames);
 }
 
 static bool test_lets_time_pass(const struct machine_test *test)
@@ -272,7 +293,7 @@ static void test_simulate(struct machine_test *test)
 {
     struct recording recording;
     if (SCRIPT_COUNT(test->patterns) == 0) {
-        test_record(test, &test->machine, false, &recording);
+        test_record(test, &test->machine, 0, test->length, &recording);
     } else {
         /* Random lines alone could miss a line of the file. */
         script_close(&test->script);
@@ -398,6 +419,9 @@ static void test_print_success(const struct machine_test *test)
     /* A pass means little if the script never reached parts of the state machine, so point out each gap. */
     if (test->refusals == test->commands)
         puts("warning: the state machine accepted no command, so this test shows little");
+    else if (SCRIPT_COUNT(test->patterns) > 0 && test->refusals * 100 > test->commands * REFUSED_PERCENT_NOTED)
+        puts(
+            "note: most commands were refused; if the script runs out of ids, widen their ranges, or add --rounds 100");
     if (test->machine.info.type_count == 0 && test->own_queries > 0 && test->own_answers == 0)
         puts("warning: the state machine answered no query; check that its table has .query");
     if (test->machine.info.type_count == 0 && test->ticks == 0 &&

@@ -18,6 +18,7 @@
 #include "kit/testing/calls.h"
 
 enum { QUERY_KEPT_ONE_IN = 4, BATCH_ENDS_ONE_IN = 32 };
+enum { STALL_REJECTIONS = 16 }; /* in a row; rare even if two of three commands are rejected */
 enum { SAMPLES_MAX = 8, FROZEN_INTERACTIONS = 16, EXCERPT_COLUMNS_BEFORE = 60 };
 
 /* The script line that caused an interaction, and a random number derived from that line's seed. */
@@ -55,17 +56,45 @@ static void recording_add_origins(struct recording *recording, uint64_t seed)
     }
 }
 
-void recording_open(struct recording *recording, const struct machine_under_test *machine, const struct buffer *script)
+static bool recording_has_stalled(const struct recording *recording)
+{
+    size_t rejections = 0;
+    for (size_t at = HISTORY_COUNT(recording->runner); at > 0; at--) {
+        const struct interaction *interaction = &HISTORY(recording->runner)[at - 1];
+        if (interaction->kind != LOCKSTEP_FROM_CLIENT) continue;
+        if (!interaction_is_rejected(interaction)) return rejections >= STALL_REJECTIONS;
+        rejections++;
+    }
+    return false;
+}
+
+static void recording_run(struct recording *recording, const struct machine_under_test *machine,
+                          const struct buffer *script, bool stops_when_stalled)
 {
     *recording = (struct recording){.script = script};
     bool is_alive = script_runner_open_test(&recording->runner, machine, false);
     recording_add_origins(recording, 0);
 
     while (is_alive && !recording->runner.has_cycle && recording->line_count < SCRIPT_COUNT(*script)) {
+        recording->is_stalled = stops_when_stalled && recording_has_stalled(recording);
+        if (recording->is_stalled) break;
+
         const struct script_line *line = &SCRIPT_LINES(*script)[recording->line_count++];
         is_alive = script_runner_run_line(&recording->runner, line->text);
         recording_add_origins(recording, line->seed);
     }
+}
+
+void recording_open(struct recording *recording, const struct machine_under_test *machine, const struct buffer *script)
+{
+    recording_run(recording, machine, script, false);
+}
+
+void recording_open_until_stalled(struct recording *recording, const struct machine_under_test *machine,
+                                  struct buffer *script)
+{
+    recording_run(recording, machine, script, true);
+    if (recording->is_stalled) script_truncate(script, recording->line_count);
 }
 
 void recording_close(struct recording *recording)

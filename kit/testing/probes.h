@@ -22,9 +22,15 @@ struct recording {
     struct buffer *delayed_dead_letters; /* the probe `delays` adds examples to these; NULL = nobody collects */
     struct buffer origins;               /* for each interaction of the history: its line and its random choices */
     size_t line_count; /* the lines that were run, including a line at which the state machine failed or had a cycle */
+    bool is_stalled;   /* see recording_open_until_stalled() */
 };
 
 void recording_open(struct recording *recording, const struct machine_under_test *machine, const struct buffer *script);
+
+/* Like recording_open(), but stop once the state machine has accepted a command, and has then rejected many in a row.
+ * In that case, set is_stalled, and remove the remaining lines from the script. */
+void recording_open_until_stalled(struct recording *recording, const struct machine_under_test *machine,
+                                  struct buffer *script);
 void recording_close(struct recording *recording);
 
 struct violation {

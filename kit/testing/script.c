@@ -22,6 +22,12 @@ static const char *script_add(struct buffer *script, struct buffer text, uint64_
     return line.text;
 }
 
+void script_truncate(struct buffer *script, size_t count)
+{
+    for (size_t i = count; i < SCRIPT_COUNT(*script); i++) free(SCRIPT_LINES(*script)[i].text);
+    buffer_truncate(script, count * sizeof(struct script_line));
+}
+
 void script_close(struct buffer *script)
 {
     for (size_t i = 0; i < SCRIPT_COUNT(*script); i++) free(SCRIPT_LINES(*script)[i].text);
@@ -30,8 +36,37 @@ void script_close(struct buffer *script)
 
 /* --- from patterns --- */
 
-/* Replace {FIRST..LAST} with a random number, and {id} with `id`. */
-static struct buffer pattern_fill(const char *pattern, struct random *random, size_t id)
+/* The number that a range has produced most recently. Ranges with equal bounds share it. */
+struct recent_number {
+    uint64_t first, last, number;
+    size_t line;
+};
+
+/* Choose a number of a range for the line with this number. Every second line repeats the range's previous number,
+ * because most bugs need several calls on one key in close succession, and independent numbers rarely give that.
+ * A line never repeats its own number, or half of all transfers would go from an account to itself.
+ * recent  of struct recent_number; NULL = all numbers are independent */
+static uint64_t pattern_choose(struct buffer *recent, struct random *random, uint64_t first, uint64_t last, size_t line)
+{
+    const struct recent_number drawn = {first, last, random_between(random, first, last), line};
+    if (recent == NULL) return drawn.number;
+
+    for (size_t i = 0; i < ITEM_COUNT(struct recent_number, *recent); i++) {
+        struct recent_number *previous = &ITEMS(struct recent_number, *recent)[i];
+        if (previous->first != first || previous->last != last) continue;
+
+        const bool repeats = line % 2 == 0 && previous->line != line;
+        if (!repeats) previous->number = drawn.number;
+        previous->line = line;
+        return previous->number;
+    }
+
+    kit_append(recent, BYTES_OF(drawn));
+    return drawn.number;
+}
+
+/* Replace {FIRST..LAST} with a number of that range, and {id} with the line's number. */
+static struct buffer pattern_fill(const char *pattern, struct buffer *recent, struct random *random, size_t line)
 {
     struct buffer text = {0};
     for (int bytes; *pattern != 0; pattern += bytes) {
@@ -40,9 +75,9 @@ static struct buffer pattern_fill(const char *pattern, struct random *random, si
         if (*pattern == '{') (void)sscanf(pattern, "{%" SCNu64 "..%" SCNu64 "}%n", &first, &last, &bytes);
 
         if (bytes > 0 && first <= last) {
-            kit_print(&text, "%" PRIu64, random_between(random, first, last));
+            kit_print(&text, "%" PRIu64, pattern_choose(recent, random, first, last, line));
         } else if (strncmp(pattern, "{id}", 4) == 0) {
-            kit_print(&text, "%zu", id);
+            kit_print(&text, "%zu", line);
             bytes = 4;
         } else {
             kit_append(&text, (struct slice){pattern, 1});
@@ -59,7 +94,7 @@ static bool pattern_check(const struct machine_under_test *machine, const char *
     struct buffer sample = {0};
     struct random random;
     random_seed(&random, 0);
-    bool is_valid = line_check(machine, script_add(&sample, pattern_fill(pattern, &random, 1), 0), why);
+    bool is_valid = line_check(machine, script_add(&sample, pattern_fill(pattern, NULL, &random, 1), 0), why);
     script_close(&sample);
     return is_valid;
 }
@@ -86,7 +121,7 @@ unsigned script_read(struct buffer *patterns, const struct machine_under_test *m
 void script_follow(struct buffer *script, const struct buffer *patterns, struct random *random)
 {
     for (size_t i = 0; i < SCRIPT_COUNT(*patterns); i++) {
-        struct buffer text = pattern_fill(SCRIPT_LINES(*patterns)[i].text, random, i + 1);
+        struct buffer text = pattern_fill(SCRIPT_LINES(*patterns)[i].text, NULL, random, i + 1);
         script_add(script, text, random_u64(random));
     }
 }
@@ -94,9 +129,10 @@ void script_follow(struct buffer *script, const struct buffer *patterns, struct 
 void script_draw(struct buffer *script, const struct machine_under_test *machine, const struct buffer *patterns,
                  struct random *random, size_t count)
 {
+    struct buffer recent = {0};
     for (size_t i = 0; i < count; i++) {
         const char *pattern = SCRIPT_LINES(*patterns)[random_below(random, SCRIPT_COUNT(*patterns))].text;
-        struct buffer text = pattern_fill(pattern, random, i + 1);
+        struct buffer text = pattern_fill(pattern, &recent, random, i + 1);
         size_t kept = random_between(random, 1, buffer_count(&text));
 
         /* Occasionally truncate the line, but not after a space, because line_read() would drop that space. */
@@ -107,6 +143,7 @@ void script_draw(struct buffer *script, const struct machine_under_test *machine
 
         script_add(script, text, random_u64(random));
     }
+    buffer_close(&recent);
 }
 
 /* --- from rules --- */

@@ -24,7 +24,8 @@ unsigned script_read(struct buffer *patterns, const struct machine_under_test *m
 /* Add a line for each pattern, in their order. */
 void script_follow(struct buffer *script, const struct buffer *patterns, struct random *random);
 
-/* Add lines from patterns that are chosen at random. Some lines are truncated, as a wrong client may send them. */
+/* Add lines from patterns that are chosen at random. A range often repeats its previous number, so that calls meet on
+ * the same keys. Some lines are truncated, as a wrong client may send them. */
 void script_draw(struct buffer *script, const struct machine_under_test *machine, const struct buffer *patterns,
                  struct random *random, size_t count);
 
@@ -33,6 +34,8 @@ void script_draw(struct buffer *script, const struct machine_under_test *machine
 void script_generate(struct buffer *script, const struct machine_under_test *machine, struct random *random,
                      size_t count);
 
+/* Keep only the first `count` lines. */
+void script_truncate(struct buffer *script, size_t count);
 void script_close(struct buffer *script);
 
 /* The type and phase of an entity, as indexes. false = the state machine has no such type or phase. */

@@ -127,6 +127,11 @@ struct kit_message interaction_show(const struct machine_under_test *machine, co
 /* Whether the interaction's reply is deferred. */
 bool interaction_is_pending(const struct interaction *interaction);
 
+static inline bool interaction_is_rejected(const struct interaction *interaction)
+{
+    return interaction_result(interaction).number != 0 && !interaction_is_pending(interaction);
+}
+
 /* The number in the name of an event that announces a deferred reply; 0 = it is another event. */
 uint64_t event_reply_number(struct kit_message event);
 

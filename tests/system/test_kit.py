@@ -437,6 +437,29 @@ class Mistakes(KitCase):
         out = self.simulate_failure("test tiny.so - --rounds 1 --simulate 20 --seed 1", lines='a\n.work mail "sent"\n')
         self.assertRegex(out, r"the invariant is broken after position \d+: seen")
 
+    def test_random_lines_meet_on_a_key_of_a_wide_range(self):
+        body = """const char *line = lockstep_string(state, command);
+            const struct lockstep_bytes id = lockstep_text(line + 1);
+            if (line[0] == 'a') lockstep_put(state, id, id);
+            if (line[0] == 'b' && command.count > 6 && lockstep_get(state, id, NULL)) __builtin_trap();
+            return 0;"""
+        self.build_tiny("tiny", body)
+
+        ids = "{1000000000..9999999999}"
+        self.finds("tiny.so - --length 100", "", "crashes", "signal", 2, rounds=4, lines=f"a{ids}\nb{ids}\n")
+
+    def test_a_round_that_has_used_up_its_ids_continues_from_an_empty_state(self):
+        body = """const struct lockstep_bytes key = lockstep_text("only");
+            if (lockstep_get(state, key, NULL)) return lockstep_reject(state, 1, "taken");
+            lockstep_put(state, key, key);
+            return 0;"""
+        self.build_tiny("tiny", body)
+
+        # Three rounds accept one command each. The last round starts again after every 17 of its 40 lines.
+        out = self.machine("test tiny.so - --rounds 4 --length 40 --skip processes,snapshots,quota", 0, "a\n")
+        self.assertIn("82 commands (76 refused)", out)
+        self.assertIn("note: most commands were refused", out)
+
     def test_lines_without_effect_give_warnings(self):
         self.build_tiny("tiny", "return 0;")
         self.assertNotIn("warning", self.machine("test tiny.so - --rounds 1", 0, "a\n? .list\n"))
