@@ -101,7 +101,7 @@ static int init_run(struct cli *cli)
                             "%s", failure.text);
 
         if (waited_ms >= INIT_QUIET_MS && !cli->json && strcmp(shown, failure.text) != 0)
-            fprintf(stderr, "%s\n", strcpy(shown, failure.text));
+            fprintf(stderr, "lockstep: %s: still trying: %s\n", cli->command->name, strcpy(shown, failure.text));
     }
 }
 
