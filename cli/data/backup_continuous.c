@@ -458,6 +458,9 @@ static bool follower_step(void *context)
     backup.due_ns =
         has_copied ? MAX(now_ns + backup.every_ns, cli_now_ns() + backup.every_ns / 4) : cli_now_ns() + RETRY_NS;
     backup.failed_for_ns = has_copied ? 0 : cli_now_ns() - now_ns;
+
+    if (backup.stops && backup.final != 0)
+        follower_log("warn", "stopped", "the last copy has failed; all that was copied before it stays in the backup");
     backup.stops |= backup.final != 0;
     return !backup.stops;
 }

@@ -176,6 +176,7 @@ class Outage(Case):
 
         self.assertEqual(worker.wait(settings.timeout(30)), 0)
         self.assertIn(backup.wait(settings.timeout(30)), (3, 4), "the last copy has failed")
+        self.assertIn("stays in the backup", output.read_text())
 
 
 if __name__ == "__main__":
