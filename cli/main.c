@@ -42,17 +42,18 @@ static int no_such_command(const struct cli *cli, char **argv, int argc)
     if (asks_help && cli_help_noun(cli, argv[0])) return EXIT_OK;
     if (argc == 1 && cli_help_noun(cli, argv[0])) return EXIT_USAGE;
 
+    /* Only extensions have commands that begin with these words, but the advice applies to every build. */
+    snprintf(given, sizeof given, "%.60s %.60s", argv[0], argc > 1 ? argv[1] : "");
+    if (argc > 1 && strcmp(argv[0], "export") == 0)
+        return cli_fail(cli, EXIT_USAGE, given, "'lockstep help' lists all commands",
+                        "to export a table, run 'lockstep list %.60s --export'", argv[1][0] == '-' ? "TABLE" : argv[1]);
+    if (argc > 1 && strcmp(argv[0], "import") == 0)
+        return cli_fail(cli, EXIT_USAGE, given, "'lockstep help' lists all commands",
+                        "to load rows, pass one command per line to 'lockstep propose -'");
+
     for (int i = 0; cli_commands[i] != NULL; i++) {
         if (help_name_after(cli_commands[i], (const char *const *)argv, 1) == NULL) continue;
         /* The first word of a command, such as "member", has a wrong second word. */
-        snprintf(given, sizeof given, "%.60s %.60s", argv[0], argv[1]);
-        if (strcmp(argv[0], "export") == 0)
-            return cli_fail(cli, EXIT_USAGE, given, "'lockstep help export' lists the other exports",
-                            "to export a table, run 'lockstep list %.60s --export'",
-                            argv[1][0] == '-' ? "TABLE" : argv[1]);
-        if (strcmp(argv[0], "import") == 0)
-            return cli_fail(cli, EXIT_USAGE, given, "'lockstep help import' lists the other imports",
-                            "to load rows, pass one command per line to 'lockstep propose -'");
         if (strcmp(given, "machine try") == 0)
             return cli_fail(cli, EXIT_USAGE, given, "'lockstep help machine replay' has the details",
                             "to compare a new version's replies, run 'lockstep machine replay --machine FILE.so'");
