@@ -80,6 +80,9 @@ class GettingStarted(GuideCase):
         self.assertIn(f"export LOCKSTEP_ENDPOINTS={self.environment['LOCKSTEP_ENDPOINTS']}\n", started)
         self.follow(proposals)
 
+        # A reader takes seconds to get here. A node that has not yet heard from the first leader cannot vote.
+        until(lambda: "Any 2 of the 5 nodes may fail" in self.status(), settings.timeout(30), self.status)
+
         pids = re.findall(r"pid (\d+)", started)
         self.follow([(f"kill -9 {pids[0]} {pids[1]}", ""), *kill[1:]])
         self.book_with_a_stub()
