@@ -205,7 +205,7 @@ long_packages() {
     check_packages_and_chart
 
     check "the archive: build" tools/dist/tarball.py build/package || return
-    check "the archive: as an ordinary user in a bare root" system_python tests/system/test_tarball.py
+    built && check "the archive: as an ordinary user in a bare root" system_python tests/system/test_tarball.py
 }
 
 check_arm64() {
