@@ -278,7 +278,9 @@ class SmallDisks(DiskCase):
         until(grow, settings.timeout(60), node.tail)
         self.assertEqual(node.write(b"del key0").code, 0)
 
-        (node.data / "somebody-elses-0").unlink()
+        # The later files are usually empty, but get the node's space if it is just moving between two of its files.
+        for file in node.data.glob("somebody-elses-*"):
+            file.unlink()
         until(lambda: node.metric("state_quota_bytes") == quota_bytes, settings.timeout(60), node.tail)
 
 
