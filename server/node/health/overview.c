@@ -43,14 +43,15 @@ struct node_overview {
 /* The state machine that could be asked now; NULL = none. A replay would show work that was finished long ago. */
 static struct child *application_child(const struct health *health)
 {
-    if (node_machine_is_starting(&health->apply)) return NULL;
+    return node_machine_is_starting(&health->apply) ? NULL : health->machine->child;
+}
 
-    /* A new member starts with an empty log, and replays the cluster's past at least up to its own admission. After a
-     * recovery, the log may end before that entry. */
+/* A new member starts with an empty log, and replays the cluster's past at least up to its own admission. After a
+ * recovery, the log may end before that entry. */
+static bool application_is_before_admission(const struct health *health, const struct child *child)
+{
     const raft_index known_index = node_configuration_committed_or_joined(&health->replication)->index;
-    const raft_index admitted_index = MIN(health->identity.joined.index, known_index);
-    struct child *child = health->machine->child;
-    return child->status.applied_index >= admitted_index ? child : NULL;
+    return child->status.applied_index < MIN(health->identity.joined.index, known_index);
 }
 
 /* Whether to request new figures from the state machine. */
@@ -84,6 +85,8 @@ void node_application_step(struct health *health)
     }
 
     if (health->now_ns < a->resume_ns || !application_is_outdated(health, child)) return;
+    if (application_is_before_admission(health, child)) return;
+
     a->asked_index = child->status.applied_index;
     child->channel.board->application_step = APPLICATION_WANTED;
     child->process->wake(child->process, RUNNER_MACHINE);
