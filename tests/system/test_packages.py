@@ -129,6 +129,18 @@ class Release(Case):
         for words in (["build", "seats.ts"], ["test", "seats.so", "seats.txt"]):
             programs.run(lockstep, "machine", *words, directory=project)
 
+    def check_sboms(self, made):
+        def versions(artifact):
+            components = json.loads(next(made.glob(f"*-{artifact}.cdx.json")).read_text())["components"]
+            return {component["name"]: component.get("version") for component in components}
+
+        packages, image = versions("debian*"), versions("image")
+        self.assertLessEqual({"libsqlite3-dev", "libxxhash-dev", "musl", "quickjs-ng"}, set(packages))
+        self.assertIn(f" {packages['quickjs-ng']},", (settings.SOURCE / "SECURITY.md").read_text())
+        self.assertLessEqual(packages.items(), image.items())
+        self.assertLessEqual({"libc6", "liblmdb0", "lockstep", "rclone"}, set(image))
+        self.assertIn("openssl", versions("linux-*"))
+
     def test_all_files_of_a_release_are_made_from_a_clean_checkout_and_work(self):
         tree, folder = pathlib.Path(self.directory, "tree"), pathlib.Path(self.directory)
         programs.git(folder, "clone", settings.SOURCE, tree)
@@ -141,6 +153,7 @@ class Release(Case):
             programs.run("sha256sum", "--check", "SHA256SUMS", directory=made).count(": OK"),
             len(list(made.iterdir())) - 1,
         )
+        self.check_sboms(made)
         programs.run(
             "/usr/bin/python3",
             "-c",

@@ -167,6 +167,22 @@ class Archive(unittest.TestCase):
             if file.is_file():
                 self.assertFalse(bytes(TOOLCHAIN) in file.read_bytes(), file)
 
+    def test_the_sbom_names_every_bundled_library_with_its_version(self):
+        root = self.home / "opt/lockstep"
+        components = json.loads((root / "share/lockstep/sbom.cdx.json").read_text())["components"]
+        versions = {component["name"]: component["version"] for component in components}
+
+        copies = [copy for component in components for copy in component.get("evidence", {}).get("occurrences", [])]
+        libraries = [str(file.relative_to(root)) for file in root.glob("lib/lockstep/lib*.so*")]
+        self.assertCountEqual([copy["location"] for copy in copies], libraries)
+        self.assertLessEqual({"musl", "quickjs-ng", "xxhash"}, set(versions))
+
+        # Compare with what the libraries say about themselves: one that is copied, and one that is compiled in.
+        openssl = f"OpenSSL {versions['openssl']} ".encode()
+        self.assertTrue(openssl in (root / "lib/lockstep/libcrypto.so.3").read_bytes(), openssl)
+        sqlite = versions["libsqlite3-dev"].partition("-")[0]
+        self.assertIn(sqlite, self.in_bare_root("lockstep machine run sql", input="? SELECT sqlite_version()\n"))
+
     def test_the_licences_are_included(self):
         licences = self.home / "opt/lockstep/share/licenses"
         for package in ("libabseil", "quickjs", "libseccomp", "libstdcxx", "lmdb", "musl", "openssl", "xxhash"):

@@ -66,8 +66,28 @@ done
 
 "$source/tools/dist/tarball.py" "$out" # this copy has no cached toolchain, so the bundled libraries are current
 "$tree/tools/dist/package.sh" "$work/package"
-mv "$work"/package/*.deb "$out"
 mv "$work/package/lockstep-image.tar" "$out/lockstep-$version-image.tar"
+
+# A release has packages for several Debian releases, whose file names would otherwise be equal.
+debian=debian$(sed -n 's/^VERSION_ID="\(.*\)"/\1/p' /etc/os-release)
+for deb in "$work"/package/*.deb; do mv "$deb" "$out/$(basename "$deb" .deb).$debian.deb"; done
+
+# ---- the SBOMs: the archive and the packages contain theirs, and syft lists the contents of the image ----
+
+mkdir "$work/unpacked"
+dpkg-deb --extract "$out"/lockstep_*.deb "$work/unpacked"
+cp "$work/unpacked/usr/share/lockstep/sbom.cdx.json" "$out/lockstep-$version-$debian.cdx.json"
+
+archive=$(echo "$out"/lockstep-*-linux-*.tar.xz)
+tar -C "$work/unpacked" -xf "$archive"
+cp "$work/unpacked/lockstep-$version/share/lockstep/sbom.cdx.json" "${archive%.tar.xz}.cdx.json"
+
+# The sbom-cataloger adds the libraries from the package's SBOM. Single files are left out.
+micromamba create --yes --quiet --root-prefix "$work/conda" --prefix "$work/syft" \
+    --override-channels --channel conda-forge syft=1
+SYFT_CHECK_FOR_APP_UPDATE=false SYFT_FILE_METADATA_SELECTION=none "$work/syft/bin/syft" scan --quiet \
+    --select-catalogers +sbom-cataloger --source-name lockstep --source-version "$version" \
+    --output "cyclonedx-json=$out/lockstep-$version-image.cdx.json" "docker-archive:$out/lockstep-$version-image.tar"
 
 # ---- checking: each version is read from the artifact's contents, not from its name ----
 
@@ -83,10 +103,7 @@ expect() { [ "$2" = "${3:-$version}" ] || refuse "$1 has the version '$2', and n
 for deb in *.deb; do
     expect "$deb" "$(dpkg-deb --field "$deb" Version | sed 's/+.*//; s/~/-/')"
 done
-dpkg-deb --extract lockstep_*.deb "$work/unpacked"
 expect "the program" "$("$work/unpacked/usr/bin/lockstep" version)" "lockstep $version (${commit:0:12})"
-
-tar -C "$work/unpacked" -xf lockstep-*-linux-*.tar.xz
 expect "the archive" "$("$work/unpacked/lockstep-$version/bin/lockstep" version)" "lockstep $version (${commit:0:12})"
 
 expect "the image" "$(tar -xOf lockstep-*-image.tar manifest.json | sed 's/.*lockstep:\([^"]*\)".*/\1/')"

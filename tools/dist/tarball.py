@@ -22,6 +22,8 @@ import subprocess
 import sys
 import tempfile
 
+import sbom
+
 TREE = pathlib.Path(__file__).resolve().parents[2]
 WORK = TREE / "build/tarball"
 TOOLCHAIN = WORK / "toolchain"
@@ -57,6 +59,7 @@ CONDA_PACKAGES = [
 
 # The libraries that conda-forge lacks, protobuf-c (see bundle_libraries), and a static SQLite for the SQL runtime.
 DEBIAN_RELEASE = "trixie"
+DEBIAN_NUMBER = 13
 DEBIAN_PACKAGES = ["libllhttp9.2", "libllhttp-dev", "libprotobuf-c1", "libsqlite3-dev"]
 
 # The licence file of each meson subproject.
@@ -110,7 +113,7 @@ def install_toolchain():
 
 
 def unpack_debian_packages():
-    if all(os.path.lexists(DEBIAN / "usr/share/doc" / package) for package in DEBIAN_PACKAGES):
+    if all((DEBIAN / f"{package}.control").exists() for package in DEBIAN_PACKAGES):
         return
 
     # A build directory remembers where it has found each library.
@@ -122,7 +125,10 @@ def unpack_debian_packages():
         pattern = "|".join(f"?exact-name({package})" for package in DEBIAN_PACKAGES)
         run(sys.executable, "-B", "-m", "harness.debian", pattern, DEBIAN_RELEASE, downloads, cwd=TREE / "tests/system")
         for package in downloads.glob("*.deb"):
-            run("dpkg-deb", "--extract", package, downloads / "root")
+            files = output("dpkg-deb", "--vextract", package, downloads / "root")
+            record = downloads / "root" / package.name.partition("_")[0]
+            pathlib.Path(f"{record}.files").write_text(files)
+            pathlib.Path(f"{record}.control").write_text(output("dpkg-deb", "--field", package))
 
         for file in downloads.rglob("*.pc"):
             file.write_text(file.read_text().replace("=/usr", f"={DEBIAN}/usr"))
@@ -249,6 +255,29 @@ def check_glibc_versions(root):
                 sys.exit(f"tarball: {file.name} needs glibc 2.{minor}; choose an older version of its package")
 
 
+def bundled_conda_packages(bundled):
+    """Yield the record of each conda package that has code in the archive, and the names of its bundled libraries."""
+    for record in sorted((TOOLCHAIN / "conda-meta").glob("*.json")):
+        package = json.loads(record.read_text())
+        libraries = {library for library in bundled if f"lib/{library}" in package["files"]}
+        if libraries or package["name"] == "xxhash":  # xxHash is compiled in from its header
+            yield package, libraries
+
+
+def write_sbom(root, bundled):
+    components = []
+    for package, libraries in bundled_conda_packages(bundled):
+        components.append(sbom.conda_library(package, [f"lib/lockstep/{library}" for library in libraries]))
+
+    for name in DEBIAN_PACKAGES:
+        files = (DEBIAN / f"{name}.files").read_text().split()
+        copies = [f"lib/lockstep/{library}" for library in bundled.intersection(map(os.path.basename, files))]
+        if copies or name == "libsqlite3-dev":  # SQLite is linked statically
+            components.append(sbom.debian_library((DEBIAN / f"{name}.control").read_text(), DEBIAN_NUMBER, copies))
+
+    sbom.write(root / "share/lockstep/sbom.cdx.json", components)
+
+
 def copy_licences(root, bundled):
     licences = root / "share/licenses"
     index = [
@@ -257,13 +286,8 @@ def copy_licences(root, bundled):
         "",
     ]
 
-    for record in sorted((TOOLCHAIN / "conda-meta").glob("*.json")):
-        package = json.loads(record.read_text())
+    for package, _ in bundled_conda_packages(bundled):
         name = package["name"]
-        is_bundled = any(f"lib/{library}" in package["files"] for library in bundled)
-        if not is_bundled and name != "xxhash":  # xxHash is compiled in from its header
-            continue
-
         if name == "libstdcxx":  # this package has only the exception to its licence
             shutil.copytree(TOOLCHAIN / "share/licenses/libstdc++", licences / name)
             shutil.copy("/usr/share/common-licenses/GPL-3", licences / name)
@@ -301,6 +325,7 @@ def assemble(directory):
         bundled = bundle_libraries(root)
         check_glibc_versions(root)
         copy_licences(root, bundled)
+        write_sbom(root, bundled)
 
         run(
             "tar", "--sort=name", "--owner=0", "--group=0", "--mode=go=rX", "-cJf", archive.name, root.name, cwd=staging
