@@ -468,6 +468,14 @@ class PartsOfCi(EquippedHost):
 
         self.assertEqual(set().union(*map(self.checks, jobs)), self.checks("all"))
 
+    def test_the_workflows_pin_each_action_by_its_commit(self):
+        workflows = "".join(file.read_text() for file in DEV.parent.glob(".github/workflows/*.yml"))
+        actions = re.findall(r"uses: (.*)", workflows)
+
+        self.assertTrue(actions)
+        for action in actions:
+            self.assertRegex(action, r"@[0-9a-f]{40} # v[\d.]+$")
+
     def test_a_failed_build_fails_its_part_and_the_other_parts_still_run(self):
         self.fake_tool("ninja", '[ "$2" != build/asan ]')
 

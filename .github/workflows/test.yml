@@ -42,7 +42,7 @@ jobs:
           apt-get install -y -q --no-install-recommends ca-certificates git
           git config --system safe.directory "$GITHUB_WORKSPACE"
       - &checkout
-        uses: actions/checkout@v5
+        uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           fetch-depth: 0 # the tests look at the commits of releases
       - run: ./dev test
@@ -77,8 +77,8 @@ jobs:
       - *checkout
       - if: matrix.part == 'lint'
         run: apt-get install -y -q --no-install-recommends bzip2 curl
-      - if: matrix.part == 'lint'
-        uses: mamba-org/setup-micromamba@v2 # for the pinned formatters and linters
+      - if: matrix.part == 'lint' # for the pinned formatters and linters
+        uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -101,7 +101,7 @@ jobs:
       - if: matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'packages' || matrix.suite == 'tools'
         run: apt-get install -y -q --no-install-recommends bzip2 curl
       - if: matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'packages' || matrix.suite == 'tools'
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
