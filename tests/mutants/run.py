@@ -11,9 +11,11 @@ stay in build/mutants.
 import argparse
 import contextlib
 import json
+import math
 import os
 import pathlib
 import queue
+import random
 import re
 import shutil
 import signal
@@ -101,6 +103,30 @@ def read_mutants(names):
     if unknown:
         sys.exit(f"mutants: there is no {', '.join(sorted(unknown))}")
     return [mutant for mutant in mutants if not names or mutant.name in names]
+
+
+def essence(patch):
+    """The changed lines and the finders. Paths, line numbers and context are left out, because they often move."""
+    return re.findall(r"^(?:By: |\+(?!\+\+ )|-(?!-- )).*", patch, re.M)
+
+
+def choose_since(commit, mutants):
+    """Return the mutants that were added or changed since this commit, and a random tenth of the others."""
+
+    def git(*words):
+        code, said = run(["git", *words], 60, directory=ROOT)
+        if code != 0:
+            raise RuntimeError(said)
+        return said
+
+    paths = re.findall(r"^.*tests/mutants/[^/\n]+\.patch$", git("ls-tree", "-r", "--name-only", commit), re.M)
+    before = {pathlib.Path(path).stem: essence(git("show", f"{commit}:{path}")) for path in paths}
+    unchanged = [mutant for mutant in mutants if before.get(mutant.name) == essence(mutant.path.read_text("utf-8"))]
+
+    seed = int(os.environ.get("LOCKSTEP_SEED", str(random.getrandbits(32))), 0)
+    sample = random.Random(seed).sample(unchanged, math.ceil(len(unchanged) / 10))
+    print(f"{len(mutants) - len(unchanged)} new or changed mutants, and {len(sample)} others; LOCKSTEP_SEED={seed}")
+    return [mutant for mutant in mutants if mutant in sample or mutant not in unchanged]
 
 
 def introspect(build, what):
@@ -268,6 +294,9 @@ def main():
         "--by", type=lambda text: text.split(","), metavar="TEST,...", help="in place of the patch's finders"
     )
     parser.add_argument(
+        "--since", metavar="COMMIT", help="only the new and changed mutants, and a random tenth of the others"
+    )
+    parser.add_argument(
         "--record", action="store_true", help="write a whole run into README.md, if every mutant is found"
     )
     parser.add_argument("--check", action="store_true", help="only check that each patch is complete and applies")
@@ -278,9 +307,11 @@ def main():
         "--transcripts", action="store_true", help="show which mutants of raft/ change each of tests/unit/scenario"
     )
     options = parser.parse_args()
-    if options.record and (options.names or options.by):
+    if options.record and (options.names or options.by or options.since):
         parser.error("--record needs a whole run")
     mutants, begun = read_mutants(options.names), time.monotonic()
+    if options.since:
+        mutants = choose_since(options.since, mutants)
     if options.check:
         return check(mutants + [Mutant(HARMLESS)], options.tests_of)
     copies = Copies(min(len(os.sched_getaffinity(0)), len(mutants)))
