@@ -8,6 +8,7 @@
  * Lines of standard input are pipelined and applied in order. After the first line that could not be applied, no
  * more lines are sent, and its number is printed so that the user can continue from there. A line that the state
  * machine rejects, or that crashes it, fails alone, but stops later SQL that would discard data. Thread: main. */
+#include <ctype.h>
 #include <errno.h>
 #include <inttypes.h>
 #include <poll.h>
@@ -282,35 +283,55 @@ static bool line_begins_with(struct slice line, const char *words)
     return line.size >= strlen(words) && strncasecmp(line.data, words, strlen(words)) == 0;
 }
 
-/* Whether the line is SQL that discards a table, a column, or all rows. */
-static bool line_discards_data(struct slice line)
+/* Whether the line is SQL that deletes or overwrites rows. */
+static bool line_changes_rows(struct slice line)
 {
-    while (slice_take(&line, " ") || slice_take(&line, "\t")) continue;
-    if (line_begins_with(line, "DROP TABLE") || line_begins_with(line, "ALTER TABLE")) return true;
-    if (!line_begins_with(line, "DELETE FROM")) return false;
+    if (line_begins_with(line, "DELETE FROM")) return true;
+    if (!line_begins_with(line, "UPDATE ")) return false;
 
+    /* `update` alone could be a command of any state machine. */
     while (line.size > 0)
-        if (line_begins_with(slice_split(&line, ' '), "WHERE")) return false;
-    return true;
+        if (line_begins_with(slice_split(&line, ' '), "SET") && memchr(line.data, '=', line.size) != NULL) return true;
+    return false;
 }
 
-/* An SQL script discards data after it has made a copy. But as separate requests, its transaction, its temporary tables
- * and its statements of several lines are rejected. So such a line waits until all earlier lines have succeeded.
- * unsent_count  the lines that would precede it in the same message */
-static bool lines_hold_back(struct lines *lines, struct slice line, uint32_t unsent_count)
+static bool line_ends_statement(struct slice line)
 {
-    if (!line_discards_data(line)) return false;
-    if (unsent_count > 0 || lines->answered < lines->sent) return true;
-    if (lines->exit_code == EXIT_OK) return false;
+    while (line.size > 0 && isspace((unsigned char)line.data[line.size - 1])) line.size--;
+    return line.size > 0 && line.data[line.size - 1] == ';';
+}
 
+/* Stop the input before the next line. */
+static void lines_stop_before(struct lines *lines, const char *reason, const char *advice)
+{
     show_progress_end(&lines->shown_ns);
     (void)fflush(stdout);
     fprintf(stderr,
-            "lockstep: propose: line %" PRIu64 " could discard data after an earlier line has failed, so the input "
-            "stops before it" TEXT_ADVICE_BREAK "send a script as one request: lockstep propose -- \"$(cat FILE)\"\n",
-            lines->sent + 1);
+            "lockstep: propose: line %" PRIu64 " %s, so the input stops before it" TEXT_ADVICE_BREAK
+            "%ssend a script as one request: lockstep propose -- \"$(cat FILE)\"\n",
+            lines->sent + 1, reason, advice);
+
     lines->stopped = true;
-    return true;
+    if (lines->exit_code == EXIT_OK) lines->exit_code = EXIT_REFUSED;
+}
+
+/* Each line is a request of its own, which makes two kinds of SQL script dangerous. A DELETE or an UPDATE may have its
+ * WHERE on the next line, so it must end with a semicolon. And a script may discard data that it has failed to copy,
+ * because its transaction or its temporary table was rejected. So such a line waits until all earlier ones have
+ * succeeded.
+ * unsent_count  the lines that would precede it in the same message */
+static bool lines_hold_back(struct lines *lines, struct slice line, uint32_t unsent_count)
+{
+    while (slice_take(&line, " ") || slice_take(&line, "\t")) continue;
+    const bool changes_rows = line_changes_rows(line);
+    if (!changes_rows && !line_begins_with(line, "DROP TABLE") && !line_begins_with(line, "ALTER TABLE")) return false;
+    if (unsent_count > 0 || lines->answered < lines->sent) return true;
+
+    if (lines->exit_code != EXIT_OK)
+        lines_stop_before(lines, "could discard data after an earlier line has failed", "");
+    else if (changes_rows && !line_ends_statement(line))
+        lines_stop_before(lines, "could be an incomplete SQL statement", "end the line with a semicolon, or ");
+    return lines->stopped;
 }
 
 /* Split the complete lines into commands, as many as fit in a message. Returns their number. */
@@ -494,8 +515,8 @@ const struct command command_propose = {
                "The lines are applied in order; with shards, in order per partition key. Sending stops at the first "
                "line that could not be applied, and the error reports its number. A line that the state machine "
                "rejects, or that crashes the state machine and is skipped, does not stop the following lines. "
-               "But sending then stops before SQL that begins with DROP TABLE or ALTER TABLE, or is a DELETE FROM "
-               "without WHERE. "
+               "But sending then stops before SQL that begins with DELETE FROM, UPDATE, DROP TABLE or ALTER TABLE. A "
+               "DELETE or an UPDATE must also end with a semicolon, because its WHERE could be on the next line. "
                "If you redirect the replies to a file, the terminal shows the progress.\n"
                "For entities, use 'lockstep ask', or pass the command as a single argument. A single command waits "
                "for a deferred reply. A line from standard input does not wait: it prints 'pending:' and a query "

@@ -120,14 +120,19 @@ class Upgrades(SqlCase):
         self.lockstep("propose", "INSERT INTO purchase VALUES(8, 2)")
 
         # As separate requests, this script would discard rows that it has failed to copy.
-        for discard in "drop table purchase", "  DELETE FROM purchase;":
-            piped = f"CREATE TEMP TABLE copy AS SELECT * FROM purchase\nDELETE FROM purchase WHERE 0\n{discard}\n"
+        for discard in "drop table purchase", "  DELETE FROM purchase WHERE id = 7;", "UPDATE purchase SET id = -id;":
+            piped = f"CREATE TEMP TABLE copy AS SELECT * FROM purchase\nSELECT 1\n{discard}\n"
             self.assertIn("line 3 could discard data", self.lockstep("propose", "-", stdin=piped.encode(), code=5))
-        self.lockstep("propose", "-", stdin=b"CREATE TABLE scratch(a)\nDROP TABLE scratch\n")
+        self.lockstep("propose", "-", stdin=b"CREATE TABLE scratch(a)\nDELETE FROM scratch; \r\nDROP TABLE scratch\n")
+
+        # The first line of each of these statements is valid alone, and would change every row.
+        for start in "DELETE FROM purchase", "update purchase set id = -id":
+            piped = f"SELECT 1\n{start}\nWHERE id = 9;\n"
+            self.assertIn("line 2 could be an incomplete", self.lockstep("propose", "-", stdin=piped.encode(), code=5))
 
         # The script does not run again.
         self.assertNotIn("warning", self.upgrade(second))
-        self.assertEqual(self.lockstep("query", "SELECT count(*) FROM purchase"), "2|\n")
+        self.assertEqual(self.lockstep("query", "SELECT id FROM purchase"), "7|8|\n")
 
 
 if __name__ == "__main__":
