@@ -322,7 +322,17 @@ int group_client_select_shard(struct cli *cli)
 int group_client_status(struct group_client *client, const char *endpoints, struct lockstep_status *ret)
 {
     struct lockstep_client *link = group_client_link(client, endpoints);
-    if (link != NULL && lockstep_status_wait(link, 0, &client->result, ret) == 0) return 0;
+
+    /* A node with an empty data directory answers, but knows nothing about the cluster. Later calls on this link
+     * also go to the member that is found here. */
+    for (uint32_t asked = 1; link != NULL && lockstep_status_wait(link, 0, &client->result, ret) == 0; asked++) {
+        if (ret->cluster_id != 0) return 0;
+        if (asked >= client_endpoint_leave(link))
+            return group_fail(&client->group, LOCKSTEP_EUNAVAILABLE,
+                              "no node that answers at %s is a member of a cluster; check it with 'lockstep status'",
+                              endpoints);
+    }
+
     return group_fail(&client->group, client->result.error, "%s", client->result.text);
 }
 

@@ -41,7 +41,7 @@ struct lockstep_client *group_client_link(struct group_client *client, const cha
 /* The exit code for the return value of an operation of the group. */
 int group_client_exit(struct group_client *client, int error);
 
-/* The status of a node at these endpoints. Returns an error of errors.h, with the reason in client->group.why. */
+/* The status of a member at these endpoints. Returns an error of errors.h, with the reason in client->group.why. */
 int group_client_status(struct group_client *client, const char *endpoints, struct lockstep_status *ret);
 
 /* Check the empty cluster at `endpoints`, and make it a shard of the group that was read at `known`. */

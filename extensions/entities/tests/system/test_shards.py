@@ -439,6 +439,17 @@ class Commands(ShardsCase):
         closed.start()
         closed.status_now()
         self.assertIn("set allow_shards = true", self.shards.run("shard", "add", closed.client_endpoint)[2])
+
+        # A node that is not a member knows neither the members nor their settings.
+        stranger = self.cluster(directory=f"{self.directory}/stranger", machine=closed.cluster.machine)["n1"]
+        stranger.start()
+        stranger.status_now()
+        for endpoints, why in [
+            (stranger.client_endpoint, "is a member of a cluster"),
+            (f"{stranger.client_endpoint},{closed.client_endpoint}", "set allow_shards = true"),
+        ]:
+            self.assertIn(why, self.shards.run("shard", "add", endpoints)[2])
+
         self.assertEqual(len(self.shards.objects("shard", "list")), 2)
 
 
