@@ -394,8 +394,12 @@ static void status_print_shards_together(const Lockstep__V1__OverviewResponse *a
     char trouble[64] = "working normally";
     if (versions_differ) strcpy(trouble, "with different versions");
     if (troubled > 0) snprintf(trouble, sizeof trouble, "%zu with problems", troubled);
-    status_say("%s: %" PRIu32 " shard%s, %s", asked->cluster->machine, own->shards, own->shards == 1 ? "" : "s",
-               trouble);
+
+    /* An overview lists only the first shards, so nothing is known about the others. */
+    char scope[64] = "";
+    if (own->n_map < own->shards) snprintf(scope, sizeof scope, " among the first %zu", own->n_map);
+    status_say("%s: %" PRIu32 " shard%s, %s%s", asked->cluster->machine, own->shards, own->shards == 1 ? "" : "s",
+               trouble, scope);
     if (versions_differ)
         status_say(
             "The shards run different versions of the state machine. Run 'lockstep machine upgrade' to align them.");
@@ -403,7 +407,7 @@ static void status_print_shards_together(const Lockstep__V1__OverviewResponse *a
     if (backup_age_ms == UINT64_MAX)
         status_say("No backup of all shards is known.");
     else
-        status_say("The newest backup is %s old.", text_about_duration(backup_age_ms).text);
+        status_say("The newest backup%s is %s old.", scope, text_about_duration(backup_age_ms).text);
 
     /* A table has a fixed capacity, so a long list is printed as several tables. */
     for (size_t i = 0; i < own->n_map; i++) {
