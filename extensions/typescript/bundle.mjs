@@ -129,6 +129,36 @@ function wordsOf(source) {
   return new Set(tokens.filter((token) => !isOther.test(token)));
 }
 
+/** The statements that these statements use, directly or through those that `isFollowed` accepts. */
+function reachedFrom(statements, isFollowed = () => true) {
+  const reached = new Set(statements);
+  for (const { uses } of reached) for (const used of uses) if (isFollowed(used)) reached.add(used);
+  return reached;
+}
+
+/**
+ * A declaration such as `const admin = addRole('admin')` can change another variable while the module is loaded. So a
+ * variable is made to depend on every declaration that can reach it through the application's own code.
+ *
+ * Functions are left out, because declaring one runs nothing. So are calls of libraries, such as table() and
+ * command(), or every schema would depend on the handlers.
+ */
+function addWriters(statements, declarations) {
+  const isOwn = ({ source, isLibrary }) => {
+    const [, callee = ''] = /^ {2}var [\w$]+ = ([\w$]+)(?:\.[\w$]+)*\(/.exec(source) ?? [];
+    return !isLibrary && !declarations.get(callee)?.[0].isLibrary;
+  };
+  const isVariable = ({ source }) => /^ {2}var (?![\w$]+ = (async )?(\([^()]*\) =>|function\b))/.test(source);
+  const variables = statements.filter((statement) => isOwn(statement) && isVariable(statement));
+
+  // Without a call or an assignment, a declaration only reads.
+  const writers = variables.filter(({ source }) => /[(`]|=[^]*=|\+\+|--/.test(source));
+  const targets = writers.map((writer) => [writer, reachedFrom([writer], isOwn)]);
+
+  for (const [writer, reached] of targets)
+    for (const variable of variables) if (reached.has(variable)) variable.uses.push(writer);
+}
+
 /**
  * For each export, a hash of all the code that it depends on. An upgrade checks a table's rows only if that has
  * changed. A schema is opaque at run time, because it can contain closures.
@@ -149,11 +179,10 @@ function fingerprintsOf(text) {
     statement.uses = [...wordsOf(statement.source)]
       .flatMap((word) => declarations.get(word) ?? [])
       .filter((used) => used.isLibrary || !statement.isLibrary);
+  addWriters(statements, declarations);
 
   function hash(name) {
-    const reached = new Set([...(declarations.get(undefined) ?? []), ...declarations.get(name)]);
-    for (const { uses } of reached) for (const used of uses) reached.add(used);
-
+    const reached = reachedFrom([...(declarations.get(undefined) ?? []), ...declarations.get(name)]);
     const sources = statements.filter((statement) => reached.has(statement)).map(({ source }) => source);
     return createHash('sha256').update(sources.join('\n')).digest('hex').slice(0, 16);
   }

@@ -141,8 +141,10 @@ class TypeScript(Project, MachineCase):
         def version(out, limit, other_limit=100, reply=1, migrations=""):
             text = f"""import {{ command, table }} from 'lockstep-machine';
                 import * as v from 'valibot';
-                const LIMIT = {limit};
-                const isSmall = (id: number) => id < LIMIT;
+                const limits: number[] = [];
+                const addLimit = (limit: number) => limits.push(limit);
+                const limitCount = addLimit({limit});
+                const isSmall = (id: number) => id < limits[0]!;
                 export const rows = table(v.object({{ id: v.pipe(v.number(), v.check(isSmall)) }}));
                 export const other = table(v.object({{ id: v.pipe(v.number(), v.maxValue({other_limit})) }}));
                 export const migrations = {{ {migrations} }};
