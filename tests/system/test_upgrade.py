@@ -244,6 +244,17 @@ class Procedure(FromRelease):
         for node in self.nodes():
             self.assertNotRegex(node.output.read_text(), test_builds.REPLICA_TROUBLE)
 
+    def restore_with_new_binary(self, backup):
+        """Replace the cluster with one node, which runs the backup's plugin."""
+        self.step("restore a backup of the old release")
+        self.clusters.pop().close()
+        (node,) = self.cluster(directory=self.folder / "restored", nodes=1).nodes
+        self.lockstep("backup", "restore", backup, "--config", node.config, "--node", node.name, program=self.new)
+
+        node.program = self.new.path
+        node.start()
+        until(lambda: node.cluster.check_alive() or node.readyz()[0] == 200, LONG_SECONDS, node.tail)
+
 
 class Kv(Procedure):
     items = KEYS

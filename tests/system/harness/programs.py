@@ -25,7 +25,7 @@ NEXT_LEVEL_OPTIONS = ("-Doptimization=0", "-Dunity=on", "-Dunity_size=16", "-Dty
 NEXT_LEVEL_TARGETS = ("lockstep", "kv.so")
 # The extended suite `upgrade` runs a release with large states and with every kind of state machine.
 RELEASE_OPTIONS = ("-Doptimization=1", "-Dtypescript=enabled")
-RELEASE_TARGETS = ("lockstep", "kv.so", "etcd-api.so", "lockstep-transcode.so")
+RELEASE_TARGETS = ("lockstep", "kv.so", "etcd-api.so", "sql.so", "lockstep-transcode.so")
 
 MIXES = {"LOCKSTEP_MIX_BUILDS": "1"}  # for a node: today's build may be a development build
 

@@ -103,6 +103,7 @@ class TypeScript(Procedure):
             self.build(self.new, self.new, "migrated", MIGRATED),
         )
 
+        self.ask_for_backup(self.old, self.folder / "old.backup")
         self.start_worker()
         self.orders = Load(self, [self.old.path, "propose", "-", *self.reach()], "place", counts_on)
         self.forward_back_and_forward()
@@ -121,6 +122,11 @@ class TypeScript(Procedure):
             self.assertEqual(int(self.ask("query", json.dumps({"count": where}))), expected)
         self.check_replicas()
         self.step(f"{ROWS} rows and {count} orders are intact")
+
+        self.restore_with_new_binary(self.folder / "old.backup")
+        self.assertEqual(int(self.ask("propose", "place")), 1)
+        for where, expected in (({}, ROWS), ({"name": names[-1]}, 1)):
+            self.assertEqual(int(self.ask("query", json.dumps({"count": where}))), expected)
 
 
 if __name__ == "__main__":
