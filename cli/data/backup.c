@@ -70,8 +70,21 @@ static void backup_summary_show(const char *file, const struct backup_summary *s
 
 enum { CREATE_TO, CREATE_STALE, CREATE_ALONE, CREATE_JOURNAL };
 
-/* Back up the data directory of a stopped node. */
-static int create_offline(const struct cli *cli, const struct backup_target *target, struct backup_summary *ret)
+/* One member cannot tell whether the entries after its commit index were acknowledged or replaced. A backup holds only
+ * committed entries, so the decision to keep them is left to `recover`. */
+static void create_warn_of_tail(const struct inspect_view *v)
+{
+    fprintf(stderr,
+            "warning: the backup leaves out entries %" PRIu64 "..%" PRIu64 ", which may hold acknowledged commands: "
+            "this node does not know whether they were committed\n"
+            "  back up the running cluster instead; if it is lost, 'lockstep recover' keeps these entries, and you can "
+            "repeat the backup afterwards\n",
+            v->commit + 1, v->last);
+}
+
+/* Back up the data directory of a stopped node. ret_left_out: the number of its entries that the backup lacks. */
+static int create_offline(const struct cli *cli, const struct backup_target *target, struct backup_summary *ret,
+                          uint64_t *ret_left_out)
 {
     struct inspection *inspection;
     char why[BACKUP_WHY_BYTES];
@@ -79,7 +92,11 @@ static int create_offline(const struct cli *cli, const struct backup_target *tar
     if (code == EXIT_REFUSED) fputs("  or omit the directory to back up the running cluster\n", stderr);
     if (code != EXIT_OK) return code;
 
+    const struct inspect_view *v = inspect_view(inspection);
     int rc = backup_create(inspection, target, cli_wall_ns(), show_replay_progress, ret, why, sizeof why);
+    if (rc == 0 && v->last > v->commit) create_warn_of_tail(v);
+    if (rc == 0) *ret_left_out = v->last - v->commit;
+
     inspect_close(inspection);
     return rc == 0 ? EXIT_OK : offline_fail(cli, rc, why);
 }
@@ -166,16 +183,20 @@ static int create_run(struct cli *cli)
         signal(SIGTERM, create_on_signal);
     }
 
-    code = is_offline ? create_offline(cli, &target, &summary) : create_online(cli, &target, &summary);
+    uint64_t left_out = 0;
+    code = is_offline ? create_offline(cli, &target, &summary, &left_out) : create_online(cli, &target, &summary);
     if (target.stream != NULL && fclose(target.stream) != 0 && code == EXIT_OK)
         code = cli_fail(cli, EXIT_FAILED, what, "check the disk", "standard output cannot be written: %s",
                         strerror(errno));
     if (code != EXIT_OK) return code;
 
-    if (cli->json)
-        output_print(output_backup(target.path, &summary));
-    else
+    if (cli->json) {
+        Output__Backup *output = output_backup(target.path, &summary);
+        output->entries_left_out = left_out;
+        output_print(output);
+    } else {
         backup_summary_show(target.path, &summary);
+    }
     return EXIT_OK;
 }
 
@@ -588,7 +609,8 @@ const struct command command_backup_create = {
                "  lockstep backup create --to - | gpg --encrypt -r ops >demo.backup.gpg\n"
                "With shards, the backup is a directory that holds a consistent restore point for all shards. "
                "Clients are not blocked while it is taken.\n"
-               "To back up a stopped node, pass its data directory as DIR. The directory is not modified.\n"
+               "To back up a stopped node, pass its data directory as DIR. The directory is not modified. Entries "
+               "that the node does not know to be committed are left out, with a warning.\n"
                "Exit status:\n"
                "  3  the cluster has no leader\n"
                "  5  DIR is in use, or the backup file already exists\n"

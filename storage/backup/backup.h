@@ -131,7 +131,8 @@ int backup_write_bytes(struct backup_writer *writer, const void *first, size_t f
  * error. `why` is only changed in the second case. */
 int backup_writer_close(struct backup_writer *writer, int error, char *why, size_t why_capacity);
 
-/* Write the committed state of a stopped node's directory.
+/* Write the committed state of a stopped node's directory. The caller must tell the user about any entries after the
+ * inspection's commit index: they are left out, but may have been acknowledged.
  * Rejects a directory with issues (inspect.h), or without a needed file. ret: a summary of the backup.
  * progress may be NULL.
  * EEXIST, ECORRUPT, EINVAL (the node was never part of a cluster), EIO, ENOSPC, ENOMEM. why: a sentence for the

@@ -253,6 +253,36 @@ static void inspect_load_versions(struct inspection *i)
     }
 }
 
+static bool inspect_is_only_voter(const struct configuration *c, raft_member id)
+{
+    for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++)
+        if (m->id != id && m->role != CONFIGURATION_LEARNER) return false;
+    return configuration_find(c, id) != NULL; /* a valid configuration has a voter */
+}
+
+/* A journal frame never records its own entries as committed, so after a crash the stored commit index lags behind the
+ * acknowledged commands. But where this node is the only voter, its own copy of an entry is a majority, and no leader
+ * can be elected without that entry. Raise the commit index over such entries. view.committed must still be the
+ * configuration at the end of data.mdb. */
+static void inspect_commit_as_only_voter(struct inspection *i)
+{
+    struct inspect_view *v = &i->view;
+    struct configuration in_force = v->committed.configuration;
+
+    for (raft_index index = v->stored + 1; index <= v->last; index++) {
+        const uint8_t *entry;
+        struct entry_header header;
+        int rc = inspect_entry(i, index, &entry, &header, NULL, NULL);
+
+        /* R6: a configuration already counts for its own entry. */
+        if (rc == 0 && header.type == ENTRY_CONFIGURATION)
+            rc = configuration_read(entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, &in_force);
+        if (rc != 0) return;
+
+        if (inspect_is_only_voter(&in_force, v->table.member_id)) v->commit = MAX(v->commit, index);
+    }
+}
+
 /* Find the newest readable configuration: in the journal's tail, else in data.mdb, else in the bootstrap record. */
 static void inspect_load_configuration(struct inspection *i)
 {
@@ -282,6 +312,7 @@ static void inspect_load_configuration(struct inspection *i)
 
     v->committed = *to; /* data.mdb holds only committed entries */
     inspect_load_versions(i);
+    inspect_commit_as_only_voter(i);
 
     /* Configurations in the journal's tail are in force too, but may not be committed (R6). */
     for (index = v->stored + 1; index <= v->last; index++) {

@@ -45,7 +45,9 @@ struct inspect_issue {
  * wrote that part. */
 struct inspect_view {
     bool has_identity, has_boot, has_table;
-    bool has_tail; /* the journal was replayed: hard_state, commit and last are as the next start will find them */
+    /* The journal was replayed: hard_state and last are as the next start will find them. The commit index also covers
+     * the entries for which this node is the only voter. Later entries may have been acknowledged, too. */
+    bool has_tail;
     /* The host went down with durability "os"; also an issue. The other fields are as a new incarnation
      * would find them. */
     bool power_lost;

@@ -301,6 +301,37 @@ class Epochs(Offline):
         for node in cluster.nodes:
             self.assertEqual(node.read(b"get key%d" % (5 * PUTS)).reply, b"value-%d" % (5 * PUTS))
 
+    def test_a_backup_of_a_killed_single_node_has_its_last_acknowledged_command(self):
+        cluster = self.cluster(nodes=1).start()
+        node, backup = cluster.leader(), cluster.directory / "backup"
+        node.write(b"put last acknowledged")
+        node.kill()
+
+        code, _, errors = lockstep("backup", "create", node.data, "--to", backup)
+        self.assertEqual((code, errors), (0, ""))
+        shutil.rmtree(node.data)
+        self.assertEqual(lockstep("backup", "restore", backup, "--config", cluster.config, "--node", "n1")[0], 0)
+        node.start()
+        self.leads_alone(node)
+        self.assertEqual(node.read(b"get last").reply, b"acknowledged")
+
+    def test_a_backup_of_a_killed_member_names_the_entries_that_it_leaves_out(self):
+        cluster = self.cluster(nodes=3).start()
+        node = cluster.leader()
+
+        # A kill that comes late finds the commit index on the disk already.
+        def kill_after_a_command():
+            cluster.start().leader().write(b"put last acknowledged")
+            node.kill()
+            log = as_json("inspect", node.data)[1][0]
+            return log if log["last"] > log["commit"] else None
+
+        log = until(kill_after_a_command, settings.timeout(60), "entries after the commit index")
+        code, (made,), errors = as_json("backup", "create", node.data, "--to", cluster.directory / "backup")
+        self.assertEqual((code, made["last"]), (0, log["commit"]), errors)
+        self.assertRegex(errors, rf"warning: .* entries {log['commit'] + 1}\.\.{log['last']}\b.*\n.*lockstep recover")
+        self.assertEqual(made["entries_left_out"], log["last"] - log["commit"])
+
     def test_a_corrupt_backup_is_named_and_nothing_is_made_from_it(self):
         cluster = self.killed_cluster()
         backup, corrupt = cluster.directory / "backup", cluster.directory / "corrupt"

@@ -18,7 +18,7 @@
 #include "tests/support/store.h"
 #include "tests/support/unit.h"
 
-enum { ENTRIES = 40, STORED = 30, PAYLOAD_BYTES = 200, RECORD_CAPACITY = 4096 };
+enum { ENTRIES = 40, STORED = 30, CHANGED = 36, PAYLOAD_BYTES = 200, RECORD_CAPACITY = 4096 };
 
 static char directory[64], path[384], why[1024];
 static struct inspection *inspection;
@@ -58,8 +58,20 @@ static void bootstrapped(void)
     identity_close(own);
 }
 
-/* Make a directory without a clean stop: ENTRIES entries, STORED of them in data.mdb; entry 20 is a configuration. */
-static void setup(void)
+/* The bootstrap configuration with another role for n1, and with a second member. Role 0 = there is no second one. */
+static struct configuration configuration_with(const uint8_t roles[2])
+{
+    struct configuration c = identity.bootstrap.configuration;
+    c.members[0].role = roles[0];
+    if (roles[1] != 0)
+        c.members[c.member_count++] =
+            (struct configuration_member){.id = 2, .role = roles[1], .name = "n2", .client = "b:1", .peer = "b:2"};
+    return c;
+}
+
+/* Make a directory without a clean stop: ENTRIES entries, STORED of them in data.mdb. Entry 20 is a configuration with
+ * `roles`. Unless `later_roles` is NULL, entry CHANGED is one, too. */
+static void directory_make(const uint8_t roles[2], const uint8_t later_roles[2])
 {
     struct store store;
     inspection = NULL;
@@ -71,14 +83,15 @@ static void setup(void)
     ck_assert_int_eq(store_open(&store), 0);
     store.hard_state = (struct storage_hard_state){.term = 3, .vote = identity.member_id};
     for (uint64_t i = 1; i <= ENTRIES; i++) {
-        if (i == 20) {
+        if (i == 20 || (i == CHANGED && later_roles != NULL)) {
+            const struct configuration configuration = configuration_with(i == 20 ? roles : later_roles);
             uint8_t *at, bytes[CONFIGURATION_BYTES_MAX];
-            uint32_t count = configuration_write(&identity.bootstrap.configuration, bytes);
+            uint32_t count = configuration_write(&configuration, bytes);
             struct entry_base base = ring_last(store.ring);
             struct entry_header header = {.type = ENTRY_CONFIGURATION,
                                           .bytes = ENTRY_HEADER_BYTES + count,
                                           .index = i,
-                                          .term = 2,
+                                          .term = i == 20 ? 2 : 3,
                                           .time_ns = base.time_ns,
                                           .first_position = base.next_position,
                                           .previous_crc = base.crc};
@@ -99,6 +112,11 @@ static void setup(void)
     store_run_journal(&store, 5000000); /* a marker records that all frames were flushed */
     ck_assert_uint_eq(storage_stored(store.storage), STORED);
     store_close(&store);
+}
+
+static void setup(void)
+{
+    directory_make((const uint8_t[]){CONFIGURATION_VOTER, 0}, NULL);
 }
 
 TEST_FIXTURE(setup, teardown);
@@ -227,6 +245,28 @@ TEST(a_whole_directory_is_shown_as_the_next_start_finds_it)
     inspect_close(inspection);
     inspection = NULL;
     ck_assert_uint_eq(fingerprint(), before);
+}
+
+TEST_LOOP(entries_for_which_the_node_is_the_only_voter_count_as_committed, 0, 6)
+{
+    static const struct {
+        uint8_t roles[2], later_roles[2];
+        raft_index commit;
+    } cases[] = {
+        {{CONFIGURATION_VOTER, 0}, {CONFIGURATION_VOTER, CONFIGURATION_LEARNER}, ENTRIES},
+        {{CONFIGURATION_VOTER, CONFIGURATION_LEAVING}, {CONFIGURATION_VOTER, 0}, ENTRIES},
+        {{CONFIGURATION_VOTER, CONFIGURATION_LEARNER}, {CONFIGURATION_VOTER, CONFIGURATION_INCOMING}, CHANGED - 1},
+        {{CONFIGURATION_VOTER, CONFIGURATION_VOTER}, {CONFIGURATION_VOTER, CONFIGURATION_LEAVING}, STORED},
+        {{CONFIGURATION_VOTER, CONFIGURATION_VOTER}, {CONFIGURATION_VOTER, CONFIGURATION_VOTER}, STORED},
+        {{CONFIGURATION_LEARNER, CONFIGURATION_VOTER}, {CONFIGURATION_LEARNER, CONFIGURATION_VOTER}, STORED},
+    };
+    teardown();
+    directory_make(cases[_i].roles, cases[_i].later_roles);
+
+    const struct inspect_view *v = look();
+    check_whole();
+    ck_assert_uint_eq(v->commit, cases[_i].commit);
+    ck_assert_uint_eq(v->committed.index, cases[_i].commit >= CHANGED ? CHANGED : 20);
 }
 
 TEST(a_directory_in_use_is_refused_by_its_lock)
