@@ -434,7 +434,8 @@ class Offsite(SitesCase):
         self.assertRegex(log, r"^[0-9a-f]{16}/log-\d+-\d+-\d+-\d+(-change)?$")
         other = "00000000000000aa"
         superseded = {f"{other}/log-9-9-5-77", f"{other}/log-10-12-5-77-change", "points/3-9-5-77"}
-        history = {
+        history = {f"{log.partition('/')[0]}/log-0-0-5-77"}  # precedes every base of this cluster
+        foreign = {
             f"{other}/base-8-77",
             f"{other}/log-9-12-5-77-change",
             f"{other}/log-12-13-5-77",
@@ -443,7 +444,7 @@ class Offsite(SitesCase):
             "points/3-10-5-77",
             "points/4-1-5-77",
         }
-        permanent = {f"{other}/plugins/ab.so", f"staging/{other}/base-8-77"}
+        permanent = foreign | {f"{other}/plugins/ab.so", f"staging/{other}/base-8-77"}
         self.plant(superseded | history | permanent)
         self.assertEqual(self.copy(), (0, ""))
         self.assertEqual(self.objects(), needed | history | permanent)
@@ -470,6 +471,28 @@ class Offsite(SitesCase):
         self.backup1.write("/etc/lockstep/offsite.env", "OFFSITE_REMOTE=offsite:demo\n")
         self.assertEqual(self.copy(), (0, ""))
         self.assertEqual(self.objects(), needed | permanent)
+
+    def test_an_accidentally_empty_cluster_does_not_expire_the_real_one(self):
+        self.backup1.run("systemctl stop lockstep-backup")
+        self.assertEqual(self.copy(), (0, ""))
+        real = self.objects()
+        (real_id,) = {name.partition("/")[0] for name in real}
+        self.bucket.age(31 * DAY_SECONDS)
+
+        for name in SECOND_SITE:
+            self.hosts[name].write("/etc/lockstep/lockstep.toml", configuration(node_sections(SECOND_SITE)))
+            self.hosts[name].run(f"systemctl start lockstep@{name}")
+        self.ask(SECOND_SITE, "cluster init")
+        self.backup2.run("systemctl start lockstep-backup")
+        self.back_up(self.backup2, SECOND_SITE)
+        self.backup2.write("/etc/lockstep/offsite.env", "OFFSITE_REMOTE=offsite:demo\n")
+        self.backup2.run("systemctl start lockstep-offsite")
+
+        self.assertLess(real, self.objects())
+        self.rclone("copy offsite:demo /var/lib/download")
+        self.assertIn("different clusters", self.backup1.try_run("lockstep backup verify /var/lib/download")[1])
+        verified = self.backup1.run(f"lockstep backup verify --restore /var/lib/download/{real_id}")
+        self.assertGreaterEqual(last_position(verified), self.position)
 
     def test_a_wrong_password_uploads_nothing_and_fails_a_download(self):
         self.assertEqual(self.copy(), (0, ""))
@@ -560,6 +583,74 @@ class Offsite(SitesCase):
         self.assertEqual(downloader.wait(TIMEOUT_SECONDS), 0)
         verified = self.backup1.run("lockstep backup verify /var/lib/download/follow")
         self.assertGreaterEqual(last_position(verified), self.position)
+
+
+class OffsiteExpiry(Case):
+    """Expiry goes by names, so these tests need no cluster. The bucket is a directory, and every backup verifies."""
+
+    ID, OTHER_ID = "00000000000000aa", "00000000000000bb"
+    LOCAL = {f"{ID}/base-20-1", f"{ID}/log-21-30-5-1", f"{ID}/base-30-1", "points/1-1-9-1"}
+    OLD_POINTS = {"points/7-256-5-2"}
+
+    def setUp(self):
+        super().setUp()
+        self.host = Host(pathlib.Path(self.directory) / "backup1")
+        self.host.environment["PATH"] = f"{self.host.path('/bin')}:{self.host.environment['PATH']}"
+        self.host.write("/etc/lockstep/rclone.conf", "[offsite]\ntype = alias\nremote = /var/lib/bucket\n")
+        self.host.write("/etc/lockstep/offsite.env", "OFFSITE_REMOTE=offsite:demo\n")
+        self.addCleanup(self.host.close)
+        self.bucket = self.host.path("/var/lib/bucket/demo")
+        self.replace_command("lockstep", "true")
+
+    def replace_command(self, name, script):
+        self.host.write(f"/bin/{name}", f"#!/bin/sh\n{script}\n")
+        self.host.path(f"/bin/{name}").chmod(0o755)
+
+    def expire(self, local, old, code=0):
+        """Copy the `local` files to a bucket with these `old` ones. Returns the other files that it has afterwards."""
+        for name in local:
+            self.host.write(f"/var/lib/lockstep-backup/{name}", "x")
+
+        then = time.time() - 31 * DAY_SECONDS
+        for name in old:
+            self.host.write(f"/var/lib/bucket/demo/{name}", "x")
+            os.utime(self.bucket / name, (then, then))
+
+        self.assertEqual(self.host.try_run("systemctl start lockstep-offsite")[0], code, self.host.journal())
+        objects = {str(file.relative_to(self.bucket)) for file in self.bucket.rglob("*") if file.is_file()}
+        self.assertLessEqual(local, objects)
+        return objects - local
+
+    def test_what_precedes_the_local_backup_expires_with_its_restore_points(self):
+        local = self.LOCAL | {f"shard-2/{self.OTHER_ID}/base-4-1"}
+        earlier = {f"{self.ID}/base-9-2", f"{self.ID}/log-10-20-5-2", f"shard-2/{self.OTHER_ID}/base-3-2"}
+        of_release_0_4 = {f"0001-{self.ID}/base-2", f"0001-{self.ID}/log-3-9-5-change"}
+        permanent = {f"{self.ID}/plugins/ab.so", f"0001-{self.ID}/log-999999999999-999999999999-0-change"}
+
+        self.assertEqual(self.expire(local, local | earlier | of_release_0_4 | permanent | self.OLD_POINTS), permanent)
+
+    def test_a_host_that_has_fallen_behind_keeps_the_later_files_of_another_host(self):
+        later = {f"{self.ID}/log-19-35-5-2", f"{self.ID}/base-100-2", f"{self.ID}/log-101-110-5-2"} | self.OLD_POINTS
+
+        self.assertEqual(self.expire(self.LOCAL, later | {f"{self.ID}/base-9-2"}), later)
+
+    def test_a_shard_without_a_local_base_keeps_its_files_and_the_restore_points(self):
+        local = self.LOCAL | {f"shard-2/{self.OTHER_ID}/log-50-60-5-1"}
+        needed = {f"shard-2/{self.OTHER_ID}/base-3-2", f"shard-2/{self.OTHER_ID}/log-4-9-5-2"} | self.OLD_POINTS
+
+        self.assertEqual(self.expire(local, needed), needed)
+
+    def test_the_bucket_gets_all_that_was_verified_before_anything_expires(self):
+        late = "points/1-2-9-1"
+        self.replace_command("lockstep", f"echo >/var/lib/lockstep-backup/{late}")
+
+        self.assertEqual(self.expire(self.LOCAL, self.OLD_POINTS), {late})
+
+    def test_a_listing_that_fails_halfway_expires_nothing(self):
+        rclone = rclone_directory() / "rclone"
+        self.replace_command("rclone", f'case "$*" in *--min-age*) echo points/7-256-5-2; exit 5;; esac; {rclone} "$@"')
+
+        self.assertEqual(self.expire(self.LOCAL, self.OLD_POINTS, code=5), self.OLD_POINTS)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@
 #   OFFSITE_KEEP     the minimum number of days for which a file stays in the bucket; default: 30d
 #
 # The script can be killed at any time. It never overwrites an object, and never deletes one that BACKUP still has.
+# A file expires only if BACKUP has a later base with the same cluster id.
 # Exit status: 2 if a setting is invalid, and otherwise that of the step that failed.
 set -eu
 export LC_ALL=C
@@ -43,13 +44,52 @@ superseded() {
         awk '$1 == series && $3 + 0 <= last { print $4; next } { series = $1; last = $3 + 0 }'
 }
 
+# expired LOCAL OLD: prints the files in the list OLD that precede the oldest base of their archive in the list LOCAL.
+#
+# Any other file may be the last copy of its data. An archive without a local base can be that of the real cluster, if
+# this host follows one that was bootstrapped by mistake. Later files come from a host that is ahead of this one.
+# The name of a restore point does not tell which archives it belongs to, so all points stay while such a file does.
+expired() {
+    awk -F / '
+        {
+            split($NF, part, "-")
+            shard = NF == 3 ? $1 : ""
+            cluster_id = $(NF - 1)
+            sub(/^[0-9]+-/, "", cluster_id) # release 0.4 put a number before it
+            archive = shard "/" cluster_id
+        }
+
+        FILENAME == ARGV[1] {
+            is_local[$0] = 1
+            if (part[1] == "base" && (!(archive in oldest) || part[2] + 0 < oldest[archive]))
+                oldest[archive] = part[2] + 0
+            next
+        }
+
+        $0 in is_local { next }
+        $1 == "points" { points[$0] = 1; next }
+        archive in oldest && part[1] == "base" && part[2] + 0 < oldest[archive] { print; next }
+        archive in oldest && part[1] == "log" && part[3] + 0 <= oldest[archive] { print; next }
+        { needs_points = 1 }
+
+        END { if (!needs_points) for (point in points) print point }' "$1" "$2"
+}
+
+# Uploads the files that the bucket lacks. The oldest go first, so that an interrupted copy lacks only the end of the
+# log. Sizes are compared instead of times, because two hosts store the same plugin at different times.
+bucket_copy() {
+    rclone copy --immutable --size-only --exclude '*.new' --exclude /lock \
+        --check-first --order-by modtime,ascending --transfers 8 "$backup" "$remote"
+}
+
 # bucket_list FILE [FLAG...]: lists the bases, log files and restore points in the bucket. Plugins are left out, because
-# a recent log file can need an old one.
+# a recent log file can need an old one. So is the marker for release 0.4 (ARCHIVE_CONTINUED_NAME), which has no data.
 bucket_list() {
     list=$1
     shift
     rclone lsf --recursive --files-only --use-server-modtime "$@" "$remote" >"$list.all"
-    sed -n -E '\#^((shard-[0-9]+/)?([0-9]+-)?[0-9a-f]{16}/(base|log)-|points/)[-0-9a-z]+$#p' "$list.all" >"$list"
+    sed -n -E -e '\#/log-999999999999-#d' \
+        -e '\#^((shard-[0-9]+/)?([0-9]+-)?[0-9a-f]{16}/(base|log)-|points/)[-0-9a-z]+$#p' "$list.all" >"$list"
 }
 
 # bucket_delete FILE: deletes the listed files, except those that the local backup still has.
@@ -86,10 +126,7 @@ if read -r base <"$state/bases"; then
         fail 1 "cannot read $remote/$base; check the password in rclone.conf"
 fi
 
-# The oldest files go first, so that an interrupted copy lacks only the end of the log. Sizes are compared instead of
-# times, because two hosts store the same plugin at different times.
-rclone copy --immutable --size-only --exclude '*.new' --exclude /lock \
-    --check-first --order-by modtime,ascending --transfers 8 "$backup" "$remote"
+bucket_copy
 
 # `backup follow` writes a file per second, and merges them later. Without this step, the bucket would collect millions
 # of small files, which every copy would have to list and a restore would have to download.
@@ -97,13 +134,18 @@ bucket_list "$state/remote"
 superseded <"$state/remote" >"$state/superseded"
 bucket_delete "$state/superseded"
 
-# Age alone is no reason to delete a file: the only base of an idle cluster can be arbitrarily old. But the local backup
-# is complete in itself, so once it is verified and copied, the bucket can do without all other files. Verification
-# reads every byte, and so runs only once a day.
+# Age alone is no reason to delete a file: the only base of an idle cluster can be arbitrarily old. But once the local
+# backup is verified and copied, the bucket can do without the files that precede it. Verification reads every byte, and
+# so runs only once a day.
 if [ -z "$(find "$state" -name expired -mtime 0)" ]; then
     lockstep backup verify "$backup" >/dev/null
+
+    # A new host may have completed its backup only after the copy above, for example with the base of another shard.
+    bucket_copy
+
     bucket_list "$state/old" --min-age "$keep"
-    bucket_delete "$state/old"
+    expired "$state/local" "$state/old" >"$state/unneeded"
+    bucket_delete "$state/unneeded"
     touch "$state/expired"
 fi
 
