@@ -92,7 +92,19 @@ static int create_offline(const struct cli *cli, const struct backup_target *tar
     if (code == EXIT_REFUSED) fputs("  or omit the directory to back up the running cluster\n", stderr);
     if (code != EXIT_OK) return code;
 
+    /* A diverged replica's snapshot may be wrong, so a running node rejects a backup, too (D2). */
     const struct inspect_view *v = inspect_view(inspection);
+    const raft_index diverged_at = offline_diverged_at(cli->words[0], v);
+    if (diverged_at != 0) {
+        inspect_close(inspection);
+        return cli_fail(cli, EXIT_DIVERGED, cli->command->name,
+                        "make the backup from another node; if none is left, delete the file 'hashes' in the "
+                        "directory to accept this state",
+                        "this replica's state differed from the majority's at entry %" PRIu64
+                        ", so its snapshot may be wrong",
+                        diverged_at);
+    }
+
     int rc = backup_create(inspection, target, cli_wall_ns(), show_replay_progress, ret, why, sizeof why);
     if (rc == 0 && v->last > v->commit) create_warn_of_tail(v);
     if (rc == 0) *ret_left_out = v->last - v->commit;
@@ -614,7 +626,7 @@ const struct command command_backup_create = {
                "Exit status:\n"
                "  3  the cluster has no leader\n"
                "  5  DIR is in use, or the backup file already exists\n"
-               "  7  DIR is corrupt\n",
+               "  7  DIR is corrupt, or its replica has diverged\n",
     .talks = true,
     .reads_from = true,
     .timeout = "10s for each request",

@@ -42,7 +42,7 @@ static Output__Directory *output_directory(struct inspection *inspection, const 
                .last_term = v->last_term, .commit = v->commit, .log_bytes = v->table.entries_bytes,
                .tail_bytes = v->tail_bytes, .data_bytes = v->data_bytes, .journal_bytes = v->journal.bytes,
                .journal_from = v->table.checkpoint.seq, .journal_to = v->journal_end_seq,
-               .configuration = v->configuration.index);
+               .configuration = v->configuration.index, .diverged_at = offline_diverged_at(directory, v));
 
     if (v->has_identity) {
         ret->node = v->identity.name;
@@ -183,6 +183,7 @@ static void log_summary_show(struct inspection *inspection, const char *director
     if (v->has_table) log_show(v);
     if (v->has_table) snapshot_show(inspection, STORAGE_SNAPSHOT_NEWEST, NULL);
     snapshot_show(inspection, STORAGE_SNAPSHOT_INCOMING, NULL);
+    offline_show_divergence("diverged  ", offline_diverged_at(directory, v));
     if (v->committed.configuration.member_count > 0) offline_show_machine(&v->committed.configuration, &v->versions);
     members_show(v);
 }
@@ -332,6 +333,9 @@ static void verification_show(struct inspection *inspection, const char *directo
     else
         printf("%s: intact: its log is empty%s\n", directory,
                has_snapshot ? " after its snapshot, which is intact" : "");
+
+    /* A wrong state has correct checksums, so it is not an issue. */
+    offline_show_divergence("warning: ", offline_diverged_at(directory, v));
 }
 
 static int inspect_run(struct cli *cli)

@@ -79,6 +79,20 @@ int offline_open(const struct cli *cli, const char *directory, const char *journ
     return EXIT_OK;
 }
 
+raft_index offline_diverged_at(const char *directory, const struct inspect_view *view)
+{
+    return node_directory_diverged_at(disk_posix(), directory, view->configuration.configuration.cluster_id);
+}
+
+void offline_show_divergence(const char *label, raft_index diverged_at)
+{
+    if (diverged_at == 0) return;
+
+    printf("%sthis replica's state differed from the majority's at entry %" PRIu64 ", and was not repaired\n"
+           "%*sits snapshot may be wrong: recover another survivor, or restore a backup\n",
+           label, diverged_at, (int)strlen(label), "");
+}
+
 int offline_issues(const struct cli *cli, const struct inspection *inspection, Output__Directory *output)
 {
     size_t count;

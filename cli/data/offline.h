@@ -16,6 +16,10 @@
 /* Open a data directory. `journal` is the journal's directory, or NULL if that is the data directory. Returns
  * EXIT_OK, or an exit code after printing the error. */
 int offline_open(const struct cli *cli, const char *directory, const char *journal, struct inspection **ret);
+/* The entry at which the directory's replica has diverged from the majority; 0 = none. Its snapshot may be wrong. */
+raft_index offline_diverged_at(const char *directory, const struct inspect_view *view);
+/* Print a warning about that entry, unless diverged_at is 0. The lines are indented to follow `label`. */
+void offline_show_divergence(const char *label, raft_index diverged_at);
 /* The exit code that belongs to an error of storage/. */
 int offline_exit_of(int error);
 /* Write an error of storage/ that needs no special text. Returns its exit code. */

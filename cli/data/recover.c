@@ -18,6 +18,7 @@ static void recover_plan_show(const Output__RecoveryPlan *plan)
 
     printf("  log kept            up to entry %" PRIu64 " of term %" PRIu64 "%s%s\n", plan->last, plan->last_term,
            plan->last_time_ns != 0 ? ", " : "", plan->last_time_ns != 0 ? offline_time(plan->last_time_ns) : "");
+    offline_show_divergence("  diverged            ", plan->diverged_at);
     if (plan->last > plan->commit)
         printf("  uncertain           entries %" PRIu64 "..%" PRIu64 " may not have been committed; they will be, "
                "even if a client was\n"
@@ -48,7 +49,7 @@ static Output__RecoveryPlan *recover_plan(const char *directory, const struct in
         RecoveryPlan, .directory = directory, .node = v->identity.name, .cluster = v->identity.bootstrap.cluster,
         .cluster_id = c->cluster_id, .last = v->last, .last_term = last->index != 0 ? last->term : v->table.base.term,
         .last_time_ns = last->index != 0 ? last->time_ns : v->table.base.time_ns, .commit = v->commit,
-        .power_lost = v->power_lost);
+        .power_lost = v->power_lost, .diverged_at = offline_diverged_at(directory, v));
     for (uint32_t i = 0; i < c->member_count; i++)
         if (c->members[i].id != v->identity.member_id) OUTPUT_ADD(output, left_behind, output_text(c->members[i].name));
     return output;
@@ -144,7 +145,7 @@ const struct command command_recover = {
     .text = "force a new one-node cluster after permanent quorum loss",
     .details = "Makes one surviving node the only member of the cluster. This is a last resort: acknowledged "
                "commands that did not reach this node are lost. Stop all remaining nodes first, and use 'lockstep "
-               "inspect' to find the survivor with the most up-to-date log.\n"
+               "inspect' to find the survivor that has the most up-to-date log and has not diverged.\n"
                "  lockstep recover --config lockstep.toml --node n2\n"
                "  lockstep recover --config lockstep.toml --node n2 --confirm demo -o json\n"
                "Before changing anything, the command prints its plan and the possible data loss, and prompts for "

@@ -590,4 +590,8 @@ const struct node_options *node_options_of(const struct node *node);
 /* The limits of the cluster, or those of the configuration file before bootstrap. */
 const struct session_limits *node_sessions(const struct node *node);
 
+/* The entry at which the replica of a stopped node was found to differ from the majority (D8). 0 = no divergence in
+ * the cluster with this id, or none since the last state transfer. Only reads the data directory. Thread: any. */
+raft_index node_directory_diverged_at(const struct disk *disk, const char *directory, uint64_t cluster_id);
+
 #endif

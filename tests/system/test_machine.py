@@ -568,6 +568,41 @@ class OneReplica(SharedFaulty):
 
 
 class Backups(MachineCase):
+    def test_the_offline_commands_tell_that_a_replica_has_diverged(self):  # D8
+        self.nodes = start_faulty(self.cluster(nodes=3, machine="./faulty.so"), steady=True)
+        leader = self.nodes.settled()
+        node, backup = self.nodes.followers(leader)[0], self.nodes.directory / "backup"
+        self.wait_level()
+
+        def offline(*words):
+            code, out, errors = process.run([settings.PROGRAM, *words], seconds=settings.timeout(60), stdin=b"")
+            return code, out + errors
+
+        # The first divergence is repaired. After the second one, the replica stays stopped.
+        with switched_on("differ", node):
+            leader.write(b"differ")
+            self.wait(lambda: metric(node, "state_transfers_total") == 1)
+            self.wait_level()
+            leader.write(b"differ")
+            self.wait(lambda: node.readyz()[0] != 200 and b"outvoted" in (node.data / "hashes").read_bytes())
+        self.assertEqual(node.terminate(), 0)
+
+        inspect = ("inspect", node.data)
+        recover = ("recover", "--config", self.nodes.config, "--node", node.name)
+        for words, expected in ((inspect, 0), ((*inspect, "--verify"), 0), (recover, 5)):
+            code, text = offline(*words)
+            self.assertEqual(code, expected, text)
+            self.assertRegex(text, r"differed from the majority's at entry \d+.*\n.*another survivor")
+            self.assertGreater(json.loads(offline(*words, "-o", "json")[1].splitlines()[0])["diverged_at"], 0)
+        code, text = offline("backup", "create", node.data, "--to", backup)
+        self.assertEqual((code, backup.exists()), (7, False), text)
+        self.assertIn("make the backup from another node", text)
+
+        # The mark belongs to the old cluster.
+        self.assertEqual(offline(*recover, "--confirm", self.nodes.name)[0], 0)
+        self.assertNotIn("differed", offline(*inspect)[1])
+        self.assertEqual(offline("backup", "create", node.data, "--to", backup)[0], 0)
+
     def start(self, nodes, **sections):
         self.nodes = start_faulty(self.cluster(nodes=nodes, machine="./faulty.so", sections=sections), steady=True)
         self.node = self.nodes.settled()

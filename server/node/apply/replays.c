@@ -203,13 +203,29 @@ void node_replays_step(struct apply *apply)
 }
 
 /* NULL: the file cannot be opened. */
-static struct disk_file *replays_file(const struct apply *apply, int flags)
+static struct disk_file *replays_file(const struct disk *disk, const char *directory, int flags)
 {
     char path[STORAGE_PATH_BYTES_MAX];
     struct disk_file *file = NULL;
-    if (storage_path(path, apply->options.data_directory, "hashes") == 0)
-        (void)apply->options.disk->open(apply->options.disk->context, path, flags, &file);
+    if (storage_path(path, directory, "hashes") == 0) (void)disk->open(disk->context, path, flags, &file);
     return file;
+}
+
+/* Read the file over `record`. Returns false if the record is missing or torn. */
+static bool replay_record_read(const struct disk *disk, const char *directory, struct replay_record *record)
+{
+    struct disk_file *file = replays_file(disk, directory, DISK_READ_ONLY);
+    if (file != NULL) (void)disk->pread(file, record, sizeof *record, 0, &(size_t){0});
+    disk->close(file);
+
+    return record->crc == replay_record_crc(record) && FORMAT_IS_READ(HASHES, record->version);
+}
+
+raft_index node_directory_diverged_at(const struct disk *disk, const char *directory, uint64_t cluster_id)
+{
+    struct replay_record record = {0};
+    if (!replay_record_read(disk, directory, &record) || record.cluster_id != cluster_id) return 0;
+    return replay_record_outvoted(&record);
 }
 
 static void replays_control_work(struct apply *apply)
@@ -218,7 +234,7 @@ static void replays_control_work(struct apply *apply)
     if (!r->stores) return;
 
     const struct disk *disk = apply->options.disk;
-    struct disk_file *file = replays_file(apply, DISK_CREATE);
+    struct disk_file *file = replays_file(disk, apply->options.data_directory, DISK_CREATE);
     int rc = file != NULL ? disk->pwritev(file, &(struct iovec){&r->stored, sizeof r->stored}, 1, 0) : LOCKSTEP_EIO;
 
     /* Flush a change of the outvoted state. If a power failure lost it, the restarted node would serve its wrong
@@ -260,17 +276,12 @@ static void replays_status(const struct apply *apply, struct node_status *ret)
 static int replays_open(struct apply *apply)
 {
     struct node_replays *r = apply->replays;
-    struct disk_file *file = replays_file(apply, DISK_READ_ONLY);
-    if (file != NULL) (void)apply->options.disk->pread(file, &r->stored, sizeof r->stored, 0, &(size_t){0});
-    apply->options.disk->close(file);
-
     const struct node_build *build = &apply->options.build;
     r->build = r->record.build =
         crc32c_extend(crc32c(build->version, strlen(build->version)), build->commit, strlen(build->commit));
 
     /* Ignore a missing or torn record. */
-    if (r->stored.crc == replay_record_crc(&r->stored) && FORMAT_IS_READ(HASHES, r->stored.version))
-        r->record = r->stored;
+    if (replay_record_read(apply->options.disk, apply->options.data_directory, &r->stored)) r->record = r->stored;
     r->flushed_outvoted = replay_record_outvoted(&r->record);
     r->flushed_abstains = r->record.abstains;
     return 0;
