@@ -247,8 +247,10 @@ class Procedure(FromRelease):
     def restore_with_new_binary(self, backup):
         """Replace the cluster with one node, which runs the backup's plugin."""
         self.step("restore a backup of the old release")
-        self.clusters.pop().close()
-        (node,) = self.cluster(directory=self.folder / "restored", nodes=1).nodes
+        original = self.clusters.pop()
+        original.close()
+
+        (node,) = self.cluster(directory=self.folder / "restored", nodes=1, machine=original.machine).nodes
         self.lockstep("backup", "restore", backup, "--config", node.config, "--node", node.name, program=self.new)
 
         node.program = self.new.path

@@ -37,7 +37,7 @@ def insert_customers():
 
 
 class Sql(Procedure):
-    listing = ("list", "customers", "--limit", "1"), value_of(0)
+    listing = ("list", "customers"), value_of(0)
 
     def goes_on(self):
         self.orders.goes_on()
