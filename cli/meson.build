@@ -72,6 +72,7 @@ lib_cli = static_library(
   'client/follow.c',
   'client/propose.c',
   'client/query.c',
+  'client/sql_line.c',
   'client/tail.c',
   'client/watch.c',
   'state/ask.c',

@@ -8,18 +8,17 @@
  * Lines of standard input are pipelined and applied in order. After the first line that could not be applied, no
  * more lines are sent, and its number is printed so that the user can continue from there. A line that the state
  * machine rejects, or that crashes it, fails alone, but stops later SQL that would discard data. Thread: main. */
-#include <ctype.h>
 #include <errno.h>
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
 #include <string.h>
-#include <strings.h>
 #include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/text.h"
+#include "cli/client/sql_line.h"
 #include "cli/common/cli.h"
 #include "cli/common/entity_text.h"
 
@@ -278,29 +277,6 @@ static bool read_some(struct lines *lines)
     return true;
 }
 
-static bool line_begins_with(struct slice line, const char *words)
-{
-    return line.size >= strlen(words) && strncasecmp(line.data, words, strlen(words)) == 0;
-}
-
-/* Whether the line is SQL that deletes or overwrites rows. */
-static bool line_changes_rows(struct slice line)
-{
-    if (line_begins_with(line, "DELETE FROM")) return true;
-    if (!line_begins_with(line, "UPDATE ")) return false;
-
-    /* `update` alone could be a command of any state machine. */
-    while (line.size > 0)
-        if (line_begins_with(slice_split(&line, ' '), "SET") && memchr(line.data, '=', line.size) != NULL) return true;
-    return false;
-}
-
-static bool line_ends_statement(struct slice line)
-{
-    while (line.size > 0 && isspace((unsigned char)line.data[line.size - 1])) line.size--;
-    return line.size > 0 && line.data[line.size - 1] == ';';
-}
-
 /* Stop the input before the next line. */
 static void lines_stop_before(struct lines *lines, const char *reason, const char *advice)
 {
@@ -315,21 +291,20 @@ static void lines_stop_before(struct lines *lines, const char *reason, const cha
     if (lines->exit_code == EXIT_OK) lines->exit_code = EXIT_REFUSED;
 }
 
-/* Each line is a request of its own, which makes two kinds of SQL script dangerous. A DELETE or an UPDATE may have its
- * WHERE on the next line, so it must end with a semicolon. And a script may discard data that it has failed to copy,
+/* Each line is a separate request, which makes two kinds of SQL script dangerous. A statement that writes rows may have
+ * its WHERE on the next line, and so must end with a semicolon. And a script may discard data whose copy has failed,
  * because its transaction or its temporary table was rejected. So such a line waits until all earlier ones have
  * succeeded.
  * unsent_count  the lines that would precede it in the same message */
 static bool lines_hold_back(struct lines *lines, struct slice line, uint32_t unsent_count)
 {
-    while (slice_take(&line, " ") || slice_take(&line, "\t")) continue;
-    const bool changes_rows = line_changes_rows(line);
-    if (!changes_rows && !line_begins_with(line, "DROP TABLE") && !line_begins_with(line, "ALTER TABLE")) return false;
+    const struct sql_line sql = sql_line_examine(line);
+    if (!sql.discards_data && !sql.is_unfinished) return false;
     if (unsent_count > 0 || lines->answered < lines->sent) return true;
 
-    if (lines->exit_code != EXIT_OK)
+    if (sql.discards_data && lines->exit_code != EXIT_OK)
         lines_stop_before(lines, "could discard data after an earlier line has failed", "");
-    else if (changes_rows && !line_ends_statement(line))
+    else if (sql.is_unfinished)
         lines_stop_before(lines, "could be an incomplete SQL statement", "end the line with a semicolon, or ");
     return lines->stopped;
 }
@@ -516,7 +491,7 @@ const struct command command_propose = {
                "line that could not be applied, and the error reports its number. A line that the state machine "
                "rejects, or that crashes the state machine and is skipped, does not stop the following lines. "
                "But sending then stops before SQL that begins with DELETE FROM, UPDATE, DROP TABLE or ALTER TABLE. A "
-               "DELETE or an UPDATE must also end with a semicolon, because its WHERE could be on the next line. "
+               "DELETE, an UPDATE or an INSERT from a table needs a semicolon, as its WHERE could be on the next line. "
                "If you redirect the replies to a file, the terminal shows the progress.\n"
                "For entities, use 'lockstep ask', or pass the command as a single argument. A single command waits "
                "for a deferred reply. A line from standard input does not wait: it prints 'pending:' and a query "
