@@ -111,9 +111,11 @@ function statementsOf(text) {
   let isLibrary = true;
 
   for (const source of text.split(/^(?= {2}[^\s)\]}])/m)) {
-    const [, file] = /^ {2}\/\/ (.*)\n$/.exec(source) ?? [];
-    if (file) isLibrary = /(^|\/)(lockstep:|lockstep-machine\/|node_modules\/)/.test(file);
-    if (file) continue;
+    // The only other comments are annotations, such as @__NO_SIDE_EFFECTS__.
+    const [, comment] = /^ {2}\/\/ (.*)\n$/.exec(source) ?? [];
+    const isFile = comment && !/^[@#]__/.test(comment);
+    if (isFile) isLibrary = /(^|\/)(lockstep:|lockstep-machine\/|node_modules\/)/.test(comment);
+    if (comment) continue;
 
     // __export() fills the namespace object of a module, so it is a part of that object's declaration.
     const [, name] = /^ {2}(?:var |(?:async )?function\*? |__export\()([\w$]+)/.exec(source) ?? [];
@@ -141,14 +143,21 @@ function reachedFrom(statements, isFollowed = () => true) {
  * variable is made to depend on every declaration that can reach it through the application's own code.
  *
  * Functions are left out, because declaring one runs nothing. So are calls of libraries, such as table() and
- * command(), or every schema would depend on the handlers.
+ * command(), or every schema would depend on the handlers. The exception is a call whose arguments call one of the
+ * application's functions before the first callback.
  */
 function addWriters(statements, declarations) {
-  const isOwn = ({ source, isLibrary }) => {
-    const [, callee = ''] = /^ {2}var [\w$]+ = ([\w$]+)(?:\.[\w$]+)*\(/.exec(source) ?? [];
-    return !isLibrary && !declarations.get(callee)?.[0].isLibrary;
-  };
   const isVariable = ({ source }) => /^ {2}var (?![\w$]+ = (async )?(\([^()]*\) =>|function\b))/.test(source);
+  const isOwnFunction = (name) => declarations.get(name)?.some((found) => !found.isLibrary && !isVariable(found));
+
+  function isLibraryCall(source) {
+    const [beforeCallbacks] = source.split(/=>|\) \{/, 1);
+    const callees = beforeCallbacks.match(/(?<![\w$.])[\w$]+(?=\()/g) ?? [];
+    const [, outermost = ''] = /^ {2}var [\w$]+ = ([\w$]+)(?:\.[\w$]+)*\(/.exec(source) ?? [];
+    return declarations.get(outermost)?.[0].isLibrary && !callees.some(isOwnFunction);
+  }
+
+  const isOwn = ({ source, isLibrary }) => !isLibrary && !isLibraryCall(source);
   const variables = statements.filter((statement) => isOwn(statement) && isVariable(statement));
 
   // Without a call or an assignment, a declaration only reads.

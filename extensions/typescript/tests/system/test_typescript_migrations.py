@@ -143,12 +143,13 @@ class TypeScript(Project, MachineCase):
                 import * as v from 'valibot';
                 const limits: number[] = [];
                 const addLimit = (limit: number) => limits.push(limit);
-                const limitCount = addLimit({limit});
+                const LimitCount = v.literal(addLimit({limit}));
                 const isSmall = (id: number) => id < limits[0]!;
                 export const rows = table(v.object({{ id: v.pipe(v.number(), v.check(isSmall)) }}));
                 export const other = table(v.object({{ id: v.pipe(v.number(), v.maxValue({other_limit})) }}));
                 export const migrations = {{ {migrations} }};
-                export const get = command(() => {{ rows.put({{ id: 50 }}); return {reply}; }});"""
+                const Argument = v.optional(v.literal({reply}));
+                export const get = command(Argument, () => {{ rows.put({{ id: 50 }}); return {reply}; }});"""
             return self.build("shop", text, out)
 
         self.nodes = self.cluster(nodes=1, machine=version("first.so", limit=100))
