@@ -7,7 +7,7 @@
  * Labels such as I4 refer to the rules in server/node/README.md.
  *
  * A node is identified in three ways:
- *   name         Chosen by the operator. With TLS, the certificate proves the name. A replacement may reuse it.
+ *   name         Chosen by the operator. With TLS, the certificate proves the name. A replacement may reuse the name.
  *   member id    Random, and created with the data directory. A node whose directory was emptied has a new id.
  *   peer number  An index into the table, local to this process. A number is reassigned only between iterations, when
  *                no received or queued message refers to it.
@@ -24,7 +24,7 @@
  *
  * Decisions here use four views of the configuration (configurations.c). A new member is sent the configuration that
  * admitted it before its log contains that entry, which is why the last two views exist:
- *   newest       The last one in the log. It may still be truncated.
+ *   newest       The last one in the log, which may still be truncated.
  *   committed    The last committed one in the log.
  *   known        `newest`, or the admitting configuration if that is newer. Decides whom to connect to.
  *   settled      `committed`, or the admitting configuration if that is newer. Decides which names were removed. */
@@ -46,7 +46,7 @@
  * (I5). */
 enum { NODE_PROVISIONAL_TIMEOUTS = 4 };
 
-/* The peer number that stands for "no peer". Other files spell it RAFT_MEMBERS_MAX. */
+/* The peer number that stands for "no peer". Other files write RAFT_MEMBERS_MAX. */
 #define PEER_NONE RAFT_MEMBERS_MAX
 
 /* A node that claims to be a member, and was rejected because nothing vouches for its name. Claims are recorded in
@@ -247,7 +247,7 @@ bool node_name_is_listed(const struct replication *replication, const char *name
     return node_listed_find(replication, name) != NULL || name_is_trusted(replication, name);
 }
 
-/* Records a rejected claim of membership. Returns for how long the peer has been repeating it. */
+/* Records a rejected claim of membership. Returns for how long the peer has repeated the claim. */
 static uint64_t claim_record(struct replication *replication, const char *name, bool was_removed)
 {
     /* Use the slot with this name, or else the one that expires first. */
@@ -281,7 +281,7 @@ static int provisional_name_check(struct replication *replication, const char *n
         return 0;
     if (known != NULL && configuration_has_name(&known->configuration, name)) return 0;
 
-    /* The file may be outdated, so it cannot overrule a removal in the log. */
+    /* The file may be outdated, and so cannot overrule a removal in the log. */
     bool was_removed = configuration_has_removed(settled, name);
     if (!was_removed && node_listed_find(replication, name) != NULL) return 0;
 
@@ -761,7 +761,7 @@ void node_peer_term_refused(struct replication *replication, const struct transp
     if (peer->far_term < term) peer->far_term = term;
 }
 
-/* The leader logs when a member is lost, and when it is back. */
+/* The leader logs the loss of a member, and its return. */
 static void peers_log_presence(struct replication *replication)
 {
     struct raft_status status;
