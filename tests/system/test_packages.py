@@ -20,7 +20,8 @@ from harness.waiting import until
 
 PACKAGES = settings.BUILD / "package"
 UNITS = ["lockstep@n1", "lockstep@n2", "lockstep@n3"]
-ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin", "DEBIAN_FRONTEND": "noninteractive", "LC_ALL": "C.UTF-8"}
+# The host's TMPDIR may not exist in the new root.
+ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin", "DEBIAN_FRONTEND": "noninteractive", "LC_ALL": "C.UTF-8", "TMPDIR": "/tmp"}
 
 
 def succeed(*command, code=0):
