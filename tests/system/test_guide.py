@@ -83,8 +83,10 @@ class GettingStarted(GuideCase):
         # A reader takes seconds to get here. A node that has not yet heard from the first leader cannot vote.
         until(lambda: "Any 2 of the 5 nodes may fail" in self.status(), settings.timeout(30), self.status)
 
+        # The leader dies last. Otherwise n2 could die as the candidate, and the others would wait for an election
+        # timeout, which in this test is as long as the client's deadline.
         pids = re.findall(r"pid (\d+)", started)
-        self.follow([(f"kill -9 {pids[0]} {pids[1]}", ""), *kill[1:]])
+        self.follow([(f"kill -9 {pids[1]} {pids[0]}", ""), *kill[1:]])
         self.book_with_a_stub()
 
         self.edit(pathlib.Path(self.directory, "seats.c"))
