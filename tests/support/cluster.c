@@ -587,6 +587,11 @@ void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns)
     cluster->members[i].flush_ns = ns;
 }
 
+void cluster_disk_break(struct cluster *cluster, unsigned i)
+{
+    sim_disk_fail_flush_after(cluster->members[i].host.disk, 0);
+}
+
 void cluster_flush_time(struct cluster *cluster, unsigned i, uint64_t ns)
 {
     cluster->members[i].host.slow.flush_ns = ns;

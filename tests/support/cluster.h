@@ -178,6 +178,8 @@ void cluster_owner_warns(struct cluster *cluster, unsigned i, const struct node_
 uint64_t cluster_warning_count(const struct cluster *cluster, unsigned i);
 /* Set how long the flushes of node i take. */
 void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns);
+/* From now on, every flush of node i fails with EIO. */
+void cluster_disk_break(struct cluster *cluster, unsigned i);
 /* Let each flush of any file of node i take this long (struct sim_slowness). */
 void cluster_flush_time(struct cluster *cluster, unsigned i, uint64_t ns);
 /* From now on, this thread of every node works only `ns` after it is woken. */

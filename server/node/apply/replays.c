@@ -12,8 +12,9 @@
  * - Whether the replica is "outvoted": a majority has another state, so this replica needs a state transfer (D8).
  *
  * The file is overwritten in place, which works on a full disk. Only a change of the outvoted state or of the
- * abstention is flushed, or retried after an error. Losing another update leaves the previous record: the next replay
- * is then compared at an earlier entry. The rules D1 to D8 are in README.md. */
+ * abstention is flushed. That write is retried after a lack of space, and an I/O error ends the node (R8). Losing
+ * another update leaves the previous record: the next replay is then compared at an earlier entry. The rules D1 to D8
+ * are in README.md. */
 #include <inttypes.h>
 #include <string.h>
 
@@ -48,6 +49,7 @@ struct node_replays {
         raft_index abstains;     /* the entry that made the replica abstain; 0 = its hashes count */
     } record, stored;            /* the current record, and the copy last passed to the control thread */
     _Atomic bool stores;         /* a write is pending, and the control thread owns `stored` */
+    _Atomic bool has_io_error;   /* set by the control thread, for the loop */
     uint64_t store_ns;           /* the earliest time of the next write */
     raft_index flushed_outvoted; /* control thread: replay_record_outvoted() of the record on the disk */
     raft_index flushed_abstains; /* likewise */
@@ -177,6 +179,11 @@ void node_replays_step(struct apply *apply)
 {
     struct node_replays *r = apply->replays;
 
+    if (r->has_io_error)
+        node_fail(apply, LOCKSTEP_EIO,
+                  "%s: the file 'hashes' could not be written or flushed; replace the disk, then start again",
+                  apply->options.data_directory);
+
     /* After a restore or recovery, the stored hashes belong to another history. */
     if (r->record.cluster_id != replication_cluster_id(&apply->replication))
         r->record =
@@ -248,6 +255,7 @@ static void replays_control_work(struct apply *apply)
             r->flushed_abstains = r->stored.abstains;
         } else {
             r->stored = (struct replay_record){0}; /* so the loop stores the record again */
+            if (file != NULL && rc == LOCKSTEP_EIO) r->has_io_error = true;
         }
     }
 

@@ -584,6 +584,21 @@ TEST(abstention_survives_a_power_failure)
     }
 }
 
+TEST(node_exits_if_its_disk_fails_to_store_an_abstention) /* R8; seed 0xf0497490 */
+{
+    begin();
+    cluster_kill(cluster, other);
+    make_differ(leader); /* agreement would end the abstention */
+    cluster_run(cluster, 3 * SECOND);
+
+    cluster_disk_break(cluster, follower);
+    node_replay_abstain(&cluster_node(cluster, follower)->apply, 1);
+    cluster_run(cluster, SECOND);
+
+    ck_assert(!cluster_runs(cluster, follower));
+    ck_assert_ptr_nonnull(strstr(cluster_why(cluster), "the file 'hashes' could not be written or flushed"));
+}
+
 TEST(member_without_a_state_hash_does_not_give_replays_their_votes_back)
 {
     begin();
