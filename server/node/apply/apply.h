@@ -461,6 +461,9 @@ struct member_progress node_member_progress(const struct apply *apply, raft_memb
 void node_progress_take(struct apply *apply, unsigned peer, struct progress_report report);
 /* From this lag on, a member is behind. */
 uint64_t node_behind_ns(const struct apply *apply);
+/* For how long this node's journal has lacked a committed entry. Unlike log_lag_ns, this leaves out the time in which
+ * a slow leader has not told this node of the commit. */
+uint64_t node_journal_lag_ns(const struct apply *apply);
 
 /* --- watchdog.c: whether apply() has not returned for seconds. */
 bool node_machine_hangs_in_apply(const struct apply *apply);

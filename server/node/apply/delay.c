@@ -153,7 +153,7 @@ static void delay_note_long_waits(struct apply *apply, const struct member_progr
     delay_note(delay, NODE_WORKER_READS, reads_ns - MIN(reads_ns, DELAY_READS_SLACK_NS));
 
     /* A timer starts at the end of a queue, and so understates a long queue. The lags are the waits at its head. */
-    delay_note(delay, NODE_WORKER_JOURNAL, own->log_lag_ns);
+    delay_note(delay, NODE_WORKER_JOURNAL, node_journal_lag_ns(apply));
     if (node_machine_is_late(apply)) delay_note_machine(apply, MIN(apply->lag_ns, own->apply_lag_ns));
 }
 

@@ -81,6 +81,11 @@ static uint64_t progress_log_lag_ns(const struct apply *apply, raft_index durabl
     return progress_lag_ns(apply->progress, has_leader ? MIN(durable, commit) : durable);
 }
 
+uint64_t node_journal_lag_ns(const struct apply *apply)
+{
+    return progress_lag_ns(apply->progress, raft_durable_index(apply->raft));
+}
+
 void node_progress_take(struct apply *apply, unsigned peer, struct progress_report report)
 {
     struct node_progress *progress = apply->progress;

@@ -95,6 +95,27 @@ TEST(follower_that_missed_only_the_last_commit_index_is_not_behind_without_a_lea
     ck_assert(view(other)->nodes[follower].is_present);
 }
 
+/* Otherwise all followers of a leader that keeps freezing look slow, and none takes over. */
+TEST(follower_is_not_slow_while_it_waits_for_the_commit_index)
+{
+    begin_with((struct cluster_options){.nodes = 3});
+    struct apply *apply = &cluster_node(cluster, follower)->apply;
+    const raft_index index = raft_last_index(cluster_node(cluster, leader)->raft) + 1;
+    cluster_disk_delay(cluster, leader, SECOND / 10);
+    cluster_disk_delay(cluster, other, SECOND / 10);
+    cluster_propose(cluster, leader, false);
+    run_until(raft_durable_index(apply->raft) >= index, SECOND);
+
+    /* The leader freezes between its report and the AppendEntries that has the same commit index. */
+    cluster_pause(cluster, leader, true);
+    const struct progress_report report = {.durable = index, .commit = index, .applied = index};
+    node_progress_take(apply, replication_leader(&apply->replication), report);
+    cluster_run(cluster, 2 * SECOND / 5);
+
+    ck_assert_uint_lt(raft_commit_index(apply->raft), index);
+    ck_assert_uint_lt(node_worker_wait_ns(apply, NODE_WORKER_JOURNAL), SECOND / 100);
+}
+
 TEST(restart_removal_and_transfer_wait_for_a_follower_on_a_slow_link)
 {
     const char *why;
