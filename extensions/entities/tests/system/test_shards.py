@@ -400,6 +400,16 @@ class Commands(ShardsCase):
         )
         self.assertEqual(self.shards.objects("list", "pump", shard=2), [])
 
+    def fake_node(self, service, method, answer):
+        """Serve one unary method, with raw messages. Returns the endpoint."""
+        methods = {method: grpc.unary_unary_rpc_method_handler(answer)}
+        handler = grpc.method_handlers_generic_handler(f"lockstep.v1.{service}", methods)
+        server = grpc.server(futures.ThreadPoolExecutor(), [handler])
+        port = server.add_insecure_port("127.0.0.1:0")
+        server.start()
+        self.addCleanup(server.stop, 0)
+        return f"127.0.0.1:{port}"
+
     def test_a_shard_command_goes_on_when_two_nodes_are_lost_during_its_query(self):
         node, losses = self.enterContext(grpc.insecure_channel(self.shards[1].endpoints()[0])), iter(range(2))
 
@@ -408,21 +418,22 @@ class Commands(ShardsCase):
                 context.abort(grpc.StatusCode.ABORTED, "the leader was lost")
             return node.unary_unary("/lockstep.v1.Lockstep/Query")(request)
 
-        server = grpc.server(
-            futures.ThreadPoolExecutor(),
-            [
-                grpc.method_handlers_generic_handler(
-                    "lockstep.v1.Lockstep", {"Query": grpc.unary_unary_rpc_method_handler(query)}
-                )
-            ],
-        )
-        port = server.add_insecure_port("127.0.0.1:0")
-        server.start()
-        self.addCleanup(server.stop, 0)
+        endpoint = self.fake_node("Lockstep", "Query", query)
         code, _, errors = process.run(
-            [settings.PROGRAM, "shard", "list", "--buckets", "--to", f"127.0.0.1:{port}"], settings.timeout(60)
+            [settings.PROGRAM, "shard", "list", "--buckets", "--to", endpoint], settings.timeout(60)
         )
         self.assertEqual(code, 0, errors)
+
+    def test_status_vouches_only_for_the_shards_in_the_overview(self):
+        node = self.shards[1].leader()
+        self.wait(lambda: len(node.overview().application.shard.map) == 2)
+        overview = node.overview()
+        overview.application.shard.shards = 70
+
+        endpoint = self.fake_node("Admin", "Overview", lambda *_: overview.SerializeToString())
+        _, out, errors = process.run([settings.PROGRAM, "status", "--to", endpoint], settings.timeout(60))
+
+        self.assertRegex(out, r"70 shards, .* among the first 2\n", errors)
 
     @full_length_only
     def test_a_cluster_that_does_not_fit_is_not_added(self):
