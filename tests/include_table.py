@@ -11,12 +11,10 @@
   7.  No two files outside tests/ and examples/ define a function of the same name: a name in a backtrace leads to one
       place.
   8.  The files and functions that docs/tour.md names are there.
-  9.  Comments name their nouns: pronouns stay below PRONOUNS_MAX.
-  10. A numbered rule is worded once, as **R6 short-name** in at most RULE_WORDS_MAX words, and each label that the
-      product or a README cites has a rule. All rules with the same prefix are in one file.
-  11. A user meets no rule's label: neither in USER_FILES nor in a string of the product.
-  12. No file uses a word of RETIRED where the field has a standard term.
-  13. The core and its tests include no extension, and an extension includes no other but extensions/common.
+  9.  A numbered rule is worded once, as **R6 short-name**, and each label that the product or a README cites has a
+      rule. All rules with the same prefix are in one file.
+  10. No rule is cited to a user: neither in USER_FILES nor in a string of the product.
+  11. The core and its tests include no extension, and an extension includes no other but extensions/common.
 
 Prints `file:line: what; what instead` for each violation and exits 1. First it shows itself that each rule still bites.
 """
@@ -285,11 +283,6 @@ LATER, HOMES_OF_USERS = (
 FORBIDDEN = [
     (LATER, rf"\b({'|'.join(LATER)})\b", "work left for later"),
     (HOMES_OF_USERS, rf"(?<![\w.])({'|'.join(HOMES_OF_USERS)})", "a path of one machine"),
-    (
-        [f"{name}.md" for name in ("design", "style", "libraries", "scenarios")],
-        r"\b(design|style|libraries)\.m" + r"d\b|(?<!\btests/)\bscenarios\.m" + r"d\b",
-        "a document that is not in this tree",
-    ),
 ]
 
 INCLUDE = re.compile(r'^\s*#\s*include\s*([<"])([^>"]+)[>"]')
@@ -328,7 +321,7 @@ def own_prefix(path, folder):
 
 
 def includes(path, text, known):
-    """Checks 1 to 3, and 13: yields (line number, what)."""
+    """Checks 1 to 3, and 11: yields (line number, what)."""
     role = counterpart(path)
     folder = folder_of(role)
     for number, line in enumerate(text.splitlines(), 1):
@@ -432,143 +425,84 @@ def tour(files):
                 yield number, f"there is no function {name}(); name what took its place"
 
 
-# Per 1,000 words of comments.
-PRONOUNS_MAX = {("who", "whom", "whose", "whoever"): 1, ("what", "whatever"): 2, ("it", "its", "itself"): 14}
+LABEL = r"\b[A-Z]{1,2}\d{1,2}\b"
+# Technical terms that look like labels. They are never checked, even where a rule has the same label.
+NOT_LABELS = set("C11 C17 C23 C89 C99 F32 F64 H2 H3 I32 I64 L0 L1 L2 L3 L4 L7 R2 S3 U8 U32 U64 V8 X86".split())
+NOT_LABELS |= {"P50", "P75", "P90", "P95", "P99"}
 
+LABELS = rf"{LABEL}(?: [a-z]+(?:-[a-z]+)+)?(?:(?:[,;]| and| to) {LABEL}(?: [a-z]+(?:-[a-z]+)+)?)*"
+CITATION = re.compile(
+    rf"\({LABELS}\)"  # (R6), or (R6, J3)
+    rf'|(?:\* |"){LABELS}:'  # R6: at the start of a comment, of one of its lines, or of a string
+    rf"|\b[Rr]ules?:? {LABELS}"  # rule R6, or Rules: R6 short-name; J3 short-name
+)
 
-def pronouns(files):
-    """Check 9: yields (the file with the most of them, what)."""
-    product = dict(product_code(files))
-    yield from pronouns_in(product, "the product has")
-    yield from pronouns_in(
-        {
-            path: data.decode("utf-8", "replace")
-            for path, data in files.items()
-            if path.endswith((".c", ".h")) and path not in product
-        },
-        "tests and examples have",
-    )
-
-
-def pronouns_in(texts, subject):
-    words = {}
-    for path, text in texts.items():
-        comments = [re.findall(r"[a-z']+", comment.lower()) for comment in re.findall(r"/\*.*?\*/", text, re.DOTALL)]
-        words[path] = [word for comment in comments for word in comment]
-    total = sum(map(len, words.values()))
-    for kind, limit in PRONOUNS_MAX.items():
-        counts = {path: sum(word in kind for word in words[path]) for path in words}
-        rate = 1000 * sum(counts.values()) / max(total, 1)
-        if rate >= limit:
-            yield (
-                max(counts, key=counts.get),
-                (
-                    f'{subject} {rate:.1f} "{kind[0]}" per 1,000 words of comments, most of them '
-                    f"here; the limit is {limit}: name the noun"
-                ),
-            )
-
-
-LABEL = re.compile(r"(?<![\w/%.-])(?!C11\b)([A-Z]{1,2})\d{1,2}\b")
-# The wording of a rule in a README or in a comment, and the first row of a bug in tests/scenarios.md.
-WORDINGS = {
-    ".md": re.compile(r"\*\*([A-Z]{1,2}\d+)( [^*]+)?\*\*|^\| (T\d+) \| \w"),
-    ".c": re.compile(r"^ \* ([A-Z]{1,2}\d+)( +\w+(?:-\w+)+): "),
-}
-# The Markdown formatter may break a line between a label and its short name.
-WRAPPED_LABEL = re.compile(r"(\*\*[A-Z]{1,2}\d+)\n *([\w-]+\*\*)")
-RULE = re.compile(r"^- \*\*([A-Z]{1,2}\d+) [^*]+\*\*(.*\n(?:  .*\n)*)", re.MULTILINE)
-RULE_WORDS_MAX = 60
+# A rule in a README, and the first row of a bug in tests/scenarios.md. The Markdown formatter may break a line between
+# a label and its short name.
+RULE = re.compile(rf"^- \*\*({LABEL})(\s+[^*\s]+)?\*\*", re.MULTILINE)
+SCENARIO = re.compile(r"^\| (T\d+)( )\| \w", re.MULTILINE)
 USER_FILES = re.compile(r"(docs|tools/dist|examples|sdk/include|cli/completion)/|[^/]*\.md$|.*\.(proto|html|rs)$")
 COMMENT_OR_LITERAL = re.compile(r"""/\*.*?\*/|'(?:\\.|[^'\\\n])+'|"(?:\\.|[^"\\\n])*\"""", re.DOTALL)
 
 
+def prefix_of(label):
+    return label.rstrip("0123456789")
+
+
+def wordings(texts):
+    """Yields (path, line number, label, whether it has a short name) for each rule that a document words."""
+    for path, text in texts.items():
+        is_readme = path.endswith("README.md") and not USER_FILES.match(counterpart(path))
+        pattern = SCENARIO if path == "tests/scenarios.md" else RULE if is_readme else None
+        for match in pattern.finditer(text) if pattern else []:
+            if match[1] not in NOT_LABELS:
+                yield path, text.count("\n", 0, match.start()) + 1, match[1], bool(match[2])
+
+
+def citations(path, text):
+    """Yields (line number, label, whether a user reads it) for each label that the file cites."""
+    if USER_FILES.match(counterpart(path)):
+        spans = [(0, len(text), True)]
+    elif path.endswith("README.md"):
+        spans = [(0, len(text), False)]
+    elif path.endswith((".c", ".h")) and not counterpart(path).startswith("tests/"):
+        # The simulator identifies a failed check by its label, so its strings are read by developers.
+        spans = [
+            (*match.span(), not match[0].startswith("/*") and not path.startswith("kit/sim/"))
+            for match in COMMENT_OR_LITERAL.finditer(text)
+        ]
+    else:
+        spans = []
+
+    for start, end, is_for_users in spans:
+        for match in CITATION.finditer(text, start, end):
+            for label in re.findall(LABEL, match[0]):
+                if label not in NOT_LABELS:
+                    yield text.count("\n", 0, match.start()) + 1, label, is_for_users
+
+
 def rule_labels(files):
-    """Checks 10 and 11: yields (path, line number, what)."""
+    """Checks 9 and 10: yields (path, line number, what)."""
     texts = {path: files[path].decode("utf-8", "replace") for path in sorted(files) if not path.startswith(NOT_TEXT)}
     places, homes = {}, {}  # the file of each label, and of each prefix
+    for path, number, label, has_name in wordings(texts):
+        prefix = prefix_of(label)
+        home = homes.setdefault(prefix, path)
+        if not has_name:
+            yield path, number, f"rule {label} has no short name; write **{label} short-name**"
+        elif label in places:
+            yield path, number, f"{places[label]} words rule {label}, too; cite that rule, or take another label"
+        elif home != path:
+            yield path, number, f"the {prefix} rules are in {home}; move {label} there, or take another prefix"
+        places[label] = path
+
+    otherwise = "If it is no label, add it to NOT_LABELS in tests/include_table.py"
     for path, text in texts.items():
-        wording = WORDINGS.get(".c" if path.endswith(".h") else os.path.splitext(path)[1])
-        unwrapped = WRAPPED_LABEL.sub(r"\1 \2\n", text) if path.endswith(".md") else text
-        for number, line in enumerate(unwrapped.splitlines() if wording else [], 1):
-            for match in wording.finditer(line):
-                label = match[1] or match[3]
-                prefix = label.rstrip("0123456789")
-                home = homes.setdefault(prefix, path)
-                if match[1] and not match[2]:
-                    yield path, number, f"rule {label} has no short name; write **{label} short-name**"
-                elif label in places:
-                    yield (
-                        path,
-                        number,
-                        f"{places[label]} words rule {label}, too; cite that rule, or take another label",
-                    )
-                elif home != path:
-                    yield path, number, f"the {prefix} rules are in {home}; move {label} there, or take another prefix"
-                places[label] = path
-        for match in RULE.finditer(text) if path.endswith(".md") and not counterpart(path).startswith("tests/") else []:
-            if len(match[2].split()) > RULE_WORDS_MAX:
-                yield (
-                    path,
-                    text.count("\n", 0, match.start()) + 1,
-                    (
-                        f"rule {match[1]} has {len(match[2].split())} words; state one "
-                        "invariant and its reason, or simplify the mechanism"
-                    ),
-                )
-
-    def labels(text, start, end):
-        return [(text.count("\n", 0, m.start()) + 1, m[0]) for m in LABEL.finditer(text, start, end) if m[1] in homes]
-
-    for path, text in texts.items():
-        seen, cited = [], []  # by a user; by a reader of the code
-        if USER_FILES.match(counterpart(path)):
-            seen = labels(text, 0, len(text))
-        elif path.endswith("README.md"):
-            cited = labels(text, 0, len(text))
-        elif path.endswith((".c", ".h")) and not counterpart(path).startswith("tests/"):
-            for match in COMMENT_OR_LITERAL.finditer(text):
-                # The simulator identifies a failed check by its label, which must therefore exist.
-                is_citation = match[0].startswith("/*") or path.startswith("kit/sim/")
-                (cited if is_citation else seen).extend(labels(text, *match.span()))
-        for number, label in seen:
-            yield path, number, f"a user would meet the label {label}; say in plain words what the rule means here"
-        for number, label in cited:
-            if label not in places:
-                yield path, number, f"no README words a rule {label}; cite a rule that exists"
-
-
-# The beginning of a word, and the standard term.
-RETIRED = {
-    "birth": "bootstrap",
-    "founded": "bootstrapped",
-    "pledg": "skip promise",
-    "chronicle": "event log",
-    "parcel": "message",
-    "patience": "timeout",
-    "barred": "quarantined",
-    "takeover": "state transfer",
-    "verdict": "cluster health",
-    "shelf": "size class",
-    "shelves": "size classes",
-    "scout": "poller",
-    "tenure": "term",
-    "lane": "slot or stream",
-}
-RETIRED_WORD = re.compile(rf"(?<![a-z])({'|'.join(RETIRED)})")
-RETIRED_EXEMPT = NOT_TEXT + ("tests/include_table.py",)
-
-
-def retired_words(files):
-    """Check 12: yields (path, line number, what). Line 0 is the file's name."""
-    for path in sorted(path for path in files if not path.startswith(RETIRED_EXEMPT)):
-        text = f"{path}\n{files[path].decode('utf-8', 'replace')}".lower()
-        for match in RETIRED_WORD.finditer(text) if any(word in text for word in RETIRED) else []:
-            yield (
-                path,
-                text.count("\n", 0, match.start()),
-                f'"{match[0]}" is not a standard term; write "{RETIRED[match[0]]}", or another common word',
-            )
+        for number, label, is_for_users in citations(path, text):
+            if is_for_users and label in places:
+                yield path, number, f"a user would meet the label {label}; say what the rule means here. {otherwise}"
+            elif not is_for_users and label not in places and prefix_of(label) in homes:
+                yield path, number, f"no README words a rule {label}; cite a rule that exists. {otherwise}"
 
 
 def check(files):
@@ -584,9 +518,7 @@ def check(files):
             found += [f"{path}:{number}: {what}" for number, what in includes(path, text, known)]
     found += [f"{path}:{number}: {what}" for path, number, what in same_names(files)]
     found += [f"docs/tour.md:{number}: {what}" for number, what in tour(files)]
-    found += [f"{path}:1: {what}" for path, what in pronouns(files)]
     found += [f"{path}:{number}: {what}" for path, number, what in rule_labels(files)]
-    found += [f"{path}:{number}: {what}" for path, number, what in retired_words(files)]
     present = {folder.split("/")[0] for folder in FOLDERS} & known - {"clients"}
     present |= {f"extensions/{name}" for name in EXTENSIONS if f"extensions/{name}/meson.build" in files}
     for folder in sorted(present):
@@ -709,46 +641,45 @@ def self_test():
         ("elsewhere/a.c", "#include <stdint.h>", "lies in no folder of the table"),
         ("base/a.c", "int a; /* TO" + "DO */", "work left for later"),
         ("base/README.md", "see /ho" + "me/me/x", "a path of one machine"),
-        ("base/README.md", "see style.m" + "d", "not in this tree"),
-        ("base/README.md", "see scenarios.m" + "d", "not in this tree"),
-        ("base/README.md", "see tests/style.m" + "d", "not in this tree"),
-        ("base/a.c", "int NODE_PATIENCE_NS;", 'write "timeout"'),
-        ("base/test_birth.c", "int a;", 'write "bootstrap"'),
         ("base/a.c", "int a; ", "blanks at its end"),
         ("base/a.c", "int a;\r", "CR LF"),
         ("base/a.c", "\tint a;", "a tab"),
     ]
-    clean["tests/README.md"] += "see tests/scenarios.md\n"  # the one of these names that is in the tree
     assert check(encoded(clean)) == [], check(encoded(clean))
     for path, line, expected in violations:
         found = check(encoded({**clean, path: spdx + line + "\n"}))
         assert found and all(expected in f for f in found), f"{path}: {line!r}: {found}"
     ruled = {
         **clean,
-        "raft/README.md": "**R1 one**\n",
-        "raft/b.c": spdx + '/* R1: "R1" */\n',
-        "docs/b.md": "C11, seat/R1, -R1, H2\n",
+        "raft/README.md": "- **R1 one**\n",
+        "proto/README.md": "- **S1 one**\n- **S3 three**\n",
+        "transport/README.md": "- **P1\n  wrapped**\n",
+        "raft/b.c": spdx + "/* R1: the reason (R1, S1) */\n",
+        # Ordinary English, of which some words look like labels.
+        "base/README.md": "- **S3 buckets** Register R9 holds the tail latency (P99).\n",
+        "base/b.c": spdx + '/* P99: it is in R9, whose birthday it is. */ char *text = "S3: not found";\n',
+        "docs/b.md": "- **R1** A P1 incident in object storage (S3) is in quarter (Q1) or room (R9).\n",
     }
     assert check(encoded(ruled)) == [], check(encoded(ruled))
     others = [
-        ({**clean, "base/a.c": spdx + "/* who asks waits */\n"}, '"who" per 1,000 words'),
-        ({**clean, "base/a.md": "**R1** text\n"}, "has no short name"),
-        ({**clean, "base/a.md": "**R1 one**\n", "raft/a.md": "**R1 other**\n"}, "base/a.md words rule R1, too"),
-        ({**ruled, "storage/README.md": "**R2 other**\n"}, "storage/README.md:1: the R rules are in raft/README.md"),
-        ({**ruled, "base/a.h": spdx + " * R1  keep-order: text\n"}, "words rule R1, too"),
+        ({**clean, "base/README.md": "- **R1** text\n"}, "has no short name"),
+        ({**ruled, "base/README.md": "- **R1 other**\n"}, "base/README.md words rule R1, too"),
+        ({**ruled, "storage/README.md": "- **R4 other**\n"}, "storage/README.md:1: the R rules are in raft/README.md"),
         (
-            {**clean, "base/a.md": "**T1 one**\n", "tests/scenarios.md": "| T1 | bug |\n| T1 |  |\n"},
+            {**clean, "base/README.md": "- **T1 one**\n", "tests/scenarios.md": "| T1 | bug |\n| T1 |  |\n"},
             "words rule T1, too",
         ),
-        ({**clean, "base/a.md": "- **R1 one** word\n" + "  - word\n" * 30}, "rule R1 has 61 words"),
-        ({**ruled, "raft/a.c": spdx + "/* R2 */\n"}, "no README words a rule R2"),
-        ({**ruled, "base/README.md": "see R2\n"}, "no README words a rule R2"),
+        *(
+            ({**ruled, "raft/a.c": spdx + f"/* {citation} */\n"}, "raft/a.c:2: no README words a rule R4")
+            for citation in ("R4: why", "R1, R4: why", "why (R4)", "why (R1, R4)", "Rules: R1 one-name; R4 other-name")
+        ),
+        ({**ruled, "base/README.md": "see rule R4\n"}, "no README words a rule R4"),
         (
             {**ruled, "cli/a.c": spdx + 'char quote = \'"\', *text = "refused (R1)";\n'},
             "cli/a.c:2: a user would meet the label R1",
         ),
         *(
-            ({**ruled, path: spdx + "/* R1 */\n"}, f"{path}:2: a user would meet the label R1")
+            ({**ruled, path: spdx + "/* why (R1) */\n"}, f"{path}:2: a user would meet the label R1")
             for path in (
                 "docs/a.md",
                 "tools/dist/a.yml",

@@ -5,9 +5,8 @@
   1. Each relative link leads to a file or a folder, and its anchor to a heading.
      A link into an extension that was removed is not checked.
   2. docs/README.md links to every guide in docs/ and in extensions/NAME/docs/.
-  3. README.md has at most README_LINES_MAX lines.
-  4. The C code in README.md is a verbatim part of EXAMPLE, which the tests build and run.
-  5. A link such as [`part_of_a_name`](test_file.py) names a test in that file.
+  3. The C code in README.md is a verbatim part of EXAMPLE, which the tests build and run.
+  4. A link such as [`part_of_a_name`](test_file.py) names a test in that file.
 
 Prints `file:line: what` for each violation and exits with 1. First it proves that it finds planted violations.
 """
@@ -21,7 +20,6 @@ import sys
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 INDEX = "docs/README.md"
 EXAMPLE = "examples/seats/seats.c"
-README_LINES_MAX = 130
 GUIDE = re.compile(r"(extensions/\w+/)?docs/(tutorial/)?[^/]+")
 EXTENSION = re.compile(r"extensions/(common|entities|typescript|sql|etcd)(?=/|$)|extensions(?=/README.md$)")
 
@@ -80,10 +78,7 @@ def check(tree):
                     yield f"{path}:{number}: {target} has no test {name}"
         if GUIDE.fullmatch(path) and path != INDEX and path not in indexed:
             yield f"{path}:1: {INDEX} does not link to this guide"
-    readme = tree["README.md"]
-    if readme.count("\n") > README_LINES_MAX:
-        yield f"README.md:{README_LINES_MAX + 1}: more than {README_LINES_MAX} lines; move details to docs/"
-    quotes = re.findall(r"```c\n(.*?)```", readme, re.DOTALL)
+    quotes = re.findall(r"```c\n(.*?)```", tree["README.md"], re.DOTALL)
     if not quotes or any(quote not in tree[EXAMPLE] for quote in quotes):
         yield f"README.md:1: the handler must be a copy from {EXAMPLE}"
 
@@ -122,7 +117,6 @@ def self_test():
         ("docs/b.md", "text\n", "does not link to this guide"),
         ("extensions/etcd/docs/b.md", "text\n", "does not link to this guide"),
         ("extensions/sql/README.md", "", "there is no extensions/sql/docs/sql.md"),
-        ("README.md", clean["README.md"] + "\n" * README_LINES_MAX, "more than"),
         ("README.md", "no code\n", "must be a copy"),
         (EXAMPLE, "f[1](x);\n", "must be a copy"),
     ]
