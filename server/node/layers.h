@@ -4,6 +4,9 @@
 #ifndef LOCKSTEP_SERVER_NODE_LAYERS_H
 #define LOCKSTEP_SERVER_NODE_LAYERS_H
 
+#include "server/node/apply/machine.h"
+#include "server/node/apply/progress.h"
+#include "server/node/apply/reports.h"
 #include "server/node/health/health.h"
 
 /* Under load, the steps that no command waits for (the "slow steps") run only this often. */

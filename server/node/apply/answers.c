@@ -7,7 +7,8 @@
  * released, so it fails if the process exits. */
 #include <string.h>
 
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
 #include "statemachine/runner/step.h"
 
 enum {

@@ -13,7 +13,8 @@
  * leaves out the wait for the commit. */
 #include <sys/param.h>
 
-#include "server/node/apply/apply.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/progress.h"
 
 #define DELAY_WINDOW_NS (100 * NODE_MS)
 #define DELAY_PERIOD_NS (20 * NODE_MS) /* under load, only the first entries of each period are timed */

@@ -7,7 +7,11 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/versions.h"
 
 #define DIVERGENCE_AGAIN_NS (3600 * 1000 * NODE_MS) /* a second divergence within this time is not repaired */
 #define DIVERGENCE_DONOR_NS (5000 * NODE_MS)        /* how long to wait for a member with the original state (D5) */

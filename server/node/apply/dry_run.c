@@ -16,7 +16,11 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/versions.h"
 
 enum { DRY_RUN_STARTS_MAX = 3 };
 

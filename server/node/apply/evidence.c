@@ -13,7 +13,7 @@
 #include <string.h>
 
 #include "base/buffer.h"
-#include "server/node/apply/apply.h"
+#include "server/node/apply/reports.h"
 
 enum {
     EVIDENCE_FOLDERS_MAX = 3,

@@ -8,7 +8,11 @@
  * needs further entries first, or the replica would wait forever. */
 #include <sys/param.h>
 
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/versions.h"
 
 #define FLUSH_RETRY_NS  (1000 * NODE_MS) /* after a flush that did not come into force */
 #define DISK_SAMPLE_NS  (100 * NODE_MS)

@@ -26,7 +26,11 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "server/node/apply/apply.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/progress.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/versions.h"
 
 #define HANDOVER_CHECK_NS    (50 * NODE_MS)     /* between two comparisons, unless a report arrives */
 #define HANDOVER_RETRY_NS    (1000 * NODE_MS)   /* between two transfers */

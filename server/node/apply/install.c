@@ -18,7 +18,11 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/versions.h"
 
 #define INSTALL_PAUSE_NS     (500 * NODE_MS) /* after a failure; doubles in a state transfer */
 #define INSTALL_PAUSE_NS_MAX (60000 * NODE_MS)

@@ -7,7 +7,9 @@
  * fault of the node, and usually hits all members together. */
 #include <sys/param.h>
 
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
 
 #define LAG_MARK_NS (100 * NODE_MS) /* between two marks; the apply lag is too low by this much at most */
 #define LAG_STEP_NS (5 * NODE_MS)   /* between two measurements of a short lag */

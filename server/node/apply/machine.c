@@ -20,7 +20,11 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/versions.h"
 
 #define MACHINE_RETRY_NS_MIN (500 * NODE_MS)
 #define MACHINE_RETRY_NS_MAX (60000 * NODE_MS)

@@ -13,7 +13,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/apply.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/versions.h"
 
 enum { BAD_RELEASE_SKIPS = 3 };
 #define BAD_RELEASE_GAP_NS   (600000 * NODE_MS) /* skips that are further apart are not in a row */

@@ -6,7 +6,7 @@
  * put the same pairs into other files, or the child's own flush or spill is stored. The node "offers" one manifest at
  * a time on the board, and the previous one stays pinned until the runner has taken the offer. */
 #include "base/crc32c.h"
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
 
 static void manifest_offer(struct child *child, enum flush_result result)
 {

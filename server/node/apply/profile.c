@@ -11,7 +11,9 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/versions.h"
 
 /* So many faults are a problem, until there is a pause of this length. */
 enum { STREAK_FAULTS_MIN = 5 };

@@ -11,7 +11,9 @@
  *   - Every node keeps a history. So every node can answer for all, and a new leader knows immediately who lags. */
 #include <sys/param.h>
 
-#include "server/node/apply/apply.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/progress.h"
+#include "server/node/apply/reports.h"
 
 #define PROGRESS_BEHIND_NS (1000 * NODE_MS)
 #define PROGRESS_MARK_NS   (50 * NODE_MS) /* between two marks; a recent lag is too low by this much at most */

@@ -10,7 +10,9 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/progress.h"
 
 #define QUERY_WAITS_PERIOD_NS     (10000 * NODE_MS)
 #define QUERY_WAITS_PROBLEM_NS    (2000 * NODE_MS) /* within a period */

@@ -19,7 +19,9 @@
 #include <string.h>
 
 #include "base/crc32c.h"
-#include "server/node/apply/apply.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/versions.h"
 #include "storage/directory/record_file.h"
 
 #define REPLAYS_STORE_NS (100 * NODE_MS)

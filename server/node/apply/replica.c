@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* replica.c - the condition of this node's replica of the state machine, for all modules that need to know it. */
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/versions.h"
 
 void node_machine_status_read(const struct apply *apply, struct runner_status *ret)
 {

@@ -26,7 +26,11 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/apply/apply.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/progress.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/versions.h"
 
 #define REPORT_NS        (1000 * NODE_MS)
 #define REPORT_URGENT_NS (100 * NODE_MS) /* while a machine is halted, or hashes differ */

@@ -18,7 +18,11 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/versions.h"
 #include "storage/snapshot/file.h"
 
 #define NODE_HEAL_RETRY_NS  (1000 * NODE_MS)

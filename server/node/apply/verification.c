@@ -17,7 +17,11 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/versions.h"
 
 #define VERIFICATION_WAIT_NS (1000 * NODE_MS) /* added to the cost of a snapshot, in each wait for a snapshot */
 

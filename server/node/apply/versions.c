@@ -10,7 +10,8 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/apply.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/versions.h"
 
 #define FILE_SILENCE_NS (3000 * NODE_MS)        /* without a chunk, before a file counts as missing */
 #define FILE_SEEK_NS    (500 * NODE_MS)         /* between two searches in the members' directories */

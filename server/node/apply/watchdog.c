@@ -5,7 +5,8 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "server/node/apply/apply.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
 
 #define WATCHDOG_SLOW_NS (5000 * NODE_MS)
 

@@ -16,6 +16,8 @@
 #include <sys/param.h>
 
 #include "base/text.h"
+#include "server/node/apply/progress.h"
+#include "server/node/apply/reports.h"
 #include "server/node/health/health.h"
 
 #define CLUSTER_HEALTH_SILENCE_NS (2000 * NODE_MS)

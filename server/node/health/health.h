@@ -8,6 +8,8 @@
 #ifndef LOCKSTEP_SERVER_NODE_HEALTH_HEALTH_H
 #define LOCKSTEP_SERVER_NODE_HEALTH_HEALTH_H
 
+#include "server/node/apply/progress.h"
+#include "server/node/apply/reports.h"
 #include "server/node/health/overview.h"
 #include "server/node/membership/membership.h"
 

@@ -7,6 +7,11 @@
 
 #include "base/crc32c.h"
 #include "base/text.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/progress.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
 #include "server/node/health/health.h"
 
 #define HEALTH_SECOND_NS     (1000 * NODE_MS)

@@ -12,6 +12,9 @@
 #include <sys/param.h>
 
 #include "base/text.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
 #include "server/node/health/health.h"
 
 #define OVERVIEW_UPDATE_NS       (240 * NODE_MS) /* peers.c asks for an iteration every 250 ms */

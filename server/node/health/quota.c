@@ -10,6 +10,7 @@
 
 #include "base/text.h"
 #include "proto/api/methods.h"
+#include "server/node/apply/machine.h"
 #include "server/node/health/health.h"
 #include "storage/budget.h"
 

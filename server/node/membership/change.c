@@ -28,6 +28,9 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "server/node/apply/progress.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/versions.h"
 #include "server/node/membership/membership.h"
 
 #define NODE_CHANGE_DIAL_NS   (5000 * NODE_MS)

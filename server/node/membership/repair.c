@@ -24,6 +24,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "server/node/apply/snapshots.h"
 #include "server/node/membership/membership.h"
 #include "storage/advice.h"
 

@@ -9,6 +9,10 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/versions.h"
 #include "server/node/membership/membership.h"
 
 static void storage_wake(void *context, enum storage_thread thread)

@@ -4,6 +4,9 @@
  * Thread: loop. Owns: membership->stopping. */
 #include <sys/param.h>
 
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/snapshots.h"
 #include "server/node/membership/membership.h"
 
 #define NODE_STOP_NS (3000 * NODE_MS) /* time limit for each of the two phases of a stop */

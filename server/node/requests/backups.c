@@ -14,6 +14,8 @@
 #include <sys/param.h>
 
 #include "base/text.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/versions.h"
 #include "server/node/requests/requests.h"
 #include "storage/snapshot/transfer.h"
 

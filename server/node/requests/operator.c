@@ -5,6 +5,10 @@
 #include <stdarg.h>
 #include <stdio.h>
 
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/versions.h"
 #include "server/node/requests/requests.h"
 
 /* End a request. Error 0 = done. */

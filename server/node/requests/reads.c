@@ -28,6 +28,8 @@
 #include <sys/param.h>
 
 #include "proto/api/methods.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
 #include "server/node/requests/requests.h"
 
 #define NODE_READ_WAIT_NS (10000 * NODE_MS) /* for min_index, unless the query has its own timeout */

@@ -24,6 +24,10 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "server/node/apply/children.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/versions.h"
 #include "server/node/requests/requests.h"
 
 #define SKIP_PROMISES_LOOK_NS   (100 * NODE_MS)

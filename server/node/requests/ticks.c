@@ -12,6 +12,7 @@
  * Nothing here is stored: a new leader asks its own state machine, and a needless tick does no harm. */
 #include <sys/param.h>
 
+#include "server/node/apply/machine.h"
 #include "server/node/requests/requests.h"
 
 #define TICKS_GAP_NS       NODE_MS /* between two ticks, so that timers that are close together share an entry */

@@ -17,6 +17,7 @@
 #include <sys/param.h>
 #include <sys/queue.h>
 
+#include "server/node/apply/machine.h"
 #include "server/node/requests/requests.h"
 
 #define UNKNOWN_OUTCOME_WAIT_NS (3000 * NODE_MS) /* besides UNKNOWN_OUTCOME_ELECTIONS election timeouts */

@@ -13,6 +13,9 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/versions.h"
 #include "server/node/requests/requests.h"
 
 #define UPGRADE_JOIN_NS           (5000 * NODE_MS) /* a member that hears the leader begins the dry run within this time */
