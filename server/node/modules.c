@@ -22,7 +22,7 @@
     X(requests, backups) X(requests, forwards) X(replication, promise) X(replication, holds) X(requests, ticks) \
     X(apply, lag) X(health, member_health) X(health, overview) X(health, quota) X(health, cluster_health) \
     X(apply, reports) X(replication, peers) X(requests, unknown_outcomes) X(apply, progress) \
-    X(apply, handover) X(apply, flushes) X(apply, profile) X(apply, delay) X(apply, query_waits)
+    X(membership, handover) X(apply, flushes) X(health, profile) X(apply, delay) X(apply, query_waits)
 /* clang-format on */
 
 int node_modules_open(struct node *node)

@@ -40,7 +40,6 @@ struct apply {
     raft_index diverged_at;   /* divergence.c: the entry at which this replica has diverged; 0 = none */
     uint64_t disputed_ns;     /* reports.c, D7: since when states differ without a majority; 0 = they do not */
     bool has_member_news;     /* a report or a configuration has come since handover.c last compared the members */
-    bool holds_commands;      /* handover.c: this leader takes no commands, because it is about to hand over */
     bool delays_flushes;      /* flushes.c: no snapshot may begin until compaction has caught up */
     bool awaits_tables;       /* flushes.c: an SSTable is corrupt, and a member can replace the state (DK30) */
 
@@ -49,6 +48,7 @@ struct apply {
     /* The layers above set these fields. */
     struct skip_promise skip_promise; /* skip_promises.c: this node's own promise */
     bool was_watched;                 /* events.c, reports.c: some member has had a watcher */
+    bool holds_commands;              /* handover.c: this leader takes no commands, because it is about to hand over */
 
     /* Events for the layers above. node.c sets these functions. */
     void (*on_command_applied)(void *listener, log_position position, const struct reply *reply);
@@ -56,6 +56,8 @@ struct apply {
     /* The state was replaced by another member's snapshot, and continues at command `next`. If with_log, the log was
      * replaced too. */
     void (*on_state_replaced)(void *listener, log_position next, bool with_log);
+    /* The child that answers clients is about to be closed. is_blamed: as child_is_blamed(). */
+    void (*on_machine_ending)(void *listener, bool is_blamed);
 
     /* Each of these structs is defined in the file of its name. */
     struct node_answers *answers;
@@ -64,12 +66,10 @@ struct apply {
     struct node_divergence *divergence;
     struct node_dry_run *dry_run;
     struct node_flushes *flushes;
-    struct node_handover *handover;
     struct node_install *install;
     struct node_lag *lag;
     struct node_machine *machine;
     struct node_machine_changes *machine_changes;
-    struct node_profile *profile;
     struct node_progress *progress;
     struct node_query_waits *query_waits;
     struct node_replays *replays;
@@ -82,16 +82,15 @@ struct apply {
 
 NODE_MODULE_TYPE(apply);
 extern const struct apply_module node_answers_module, node_children_module, node_delay_module, node_divergence_module,
-    node_dry_run_module, node_flushes_module, node_handover_module, node_install_module, node_lag_module,
-    node_machine_module, node_machine_changes_module, node_profile_module, node_progress_module, node_replays_module,
-    node_reports_module, node_snapshots_module, node_verification_module, node_versions_module, node_watchdog_module;
+    node_dry_run_module, node_flushes_module, node_install_module, node_lag_module, node_machine_module,
+    node_machine_changes_module, node_progress_module, node_replays_module, node_reports_module, node_snapshots_module,
+    node_verification_module, node_versions_module, node_watchdog_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void apply_step(struct apply *apply);
 apply_step node_install_step, node_snapshots_step, node_children_step, node_answers_step, node_replays_step,
     node_machine_step, node_divergence_step, node_verification_step, node_dry_run_step, node_lag_step,
     node_commit_history_step, node_flushes_step, node_watchdog_step;
-void node_handover_step(struct apply *apply, bool commands_wait);
 void node_versions_step(struct apply *apply, bool upgrade_runs);
 
 /* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
@@ -115,13 +114,5 @@ static inline uint64_t node_memtable_bytes(const struct apply *apply)
 {
     return apply->options.snapshot_after_bytes != 0 ? apply->options.memtable_bytes : 0;
 }
-
-/* --- profile.c: the state machine's calls by method. */
-/* Take over what the state machine has counted so far. The node owns the result (profile.h). O(methods). */
-const struct call_profile *node_profile_collect(struct apply *apply);
-/* Call this before the child that answers clients is closed. is_blamed: as child_is_blamed(). */
-void node_profile_end_child(struct apply *apply, bool is_blamed);
-/* Whether faults of commands and timers are a problem of the cluster. If so, *ret has the fact. */
-bool node_commands_keep_faulting(const struct apply *apply, struct problem_text *ret);
 
 #endif

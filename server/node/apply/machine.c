@@ -60,7 +60,7 @@ void node_machine_end(struct apply *apply)
         if (status.applied_index <= m->child->granted) machine_note_progress(m, &status);
     }
 
-    if (m->child != NULL) node_profile_end_child(apply, child_is_blamed(m->child));
+    if (m->child != NULL) apply->on_machine_ending(apply->listener, child_is_blamed(m->child));
     node_child_close(apply, &m->successor);
     node_child_close(apply, &m->child);
     node_queries_rewind(apply);

@@ -558,7 +558,7 @@ static void alerts_application(struct health *health, const struct overview_appl
 static void alerts_faults(struct health *health)
 {
     struct problem_text text;
-    if (node_commands_keep_faulting(&health->apply, &text))
+    if (node_commands_keep_faulting(health, &text))
         alerts_raise_text(health, OVERVIEW_NOBODY, PROBLEM_CALLS_FAULTING, 0, &text);
 }
 

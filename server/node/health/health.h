@@ -21,12 +21,13 @@ struct health {
     struct node_cluster_health *cluster_health;
     struct node_member_health *member_health;
     struct node_overview *overview;
+    struct node_profile *profile;
     struct node_quota *quota;
 };
 
 NODE_MODULE_TYPE(health);
 extern const struct health_module node_alerts_module, node_cluster_health_module, node_member_health_module,
-    node_overview_module, node_quota_module;
+    node_overview_module, node_profile_module, node_quota_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void health_step(struct health *health);
@@ -157,6 +158,14 @@ bool node_overview_is_due(const struct health *health);
 void node_overview_refresh(struct health *health, const struct node_status *status);
 /* As node_overview(). */
 const struct overview *node_overview_read(struct health *health, const struct node_status *status);
+
+/* --- profile.c: the state machine's calls by method. */
+/* Take over what the state machine has counted so far. The node owns the result (profile.h). O(methods). */
+const struct call_profile *node_profile_collect(struct health *health);
+/* Call this before the child that answers clients is closed. is_blamed: as child_is_blamed(). */
+void node_profile_end_child(struct health *health, bool is_blamed);
+/* Whether faults of commands and timers are a problem of the cluster. If so, *ret has the fact. */
+bool node_commands_keep_faulting(const struct health *health, struct problem_text *ret);
 
 /* --- quota.c --- */
 

@@ -336,7 +336,7 @@ static void overview_update(struct health *health, const struct node_status *sta
     node_health_describe(health, status, node_views_update(health));
     const struct presence presence = node_cluster_presence(health, status);
     application_describe(health, &o->application);
-    o->calls = node_profile_collect(&health->apply);
+    o->calls = node_profile_collect(health);
     node_alerts_collect(health, status, &presence, o);
     overview_list(health, status, presence.present, o);
 

@@ -5,8 +5,8 @@
 #ifndef LOCKSTEP_SERVER_NODE_OVERVIEW_H
 #define LOCKSTEP_SERVER_NODE_OVERVIEW_H
 
-#include "server/node/apply/profile.h"
 #include "server/node/common/telemetry.h"
+#include "server/node/health/profile.h"
 
 enum {
     OVERVIEW_PROBLEMS_MAX = 64, /* the worst are kept */

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* membership.h - the layer in which a node starts, joins, is repaired and stops, and the leader changes the members.
+/* membership.h - the layer in which a node starts, joins, is repaired and stops, and the leader changes the members
+ * or hands leadership over.
  * Thread: loop, unless a comment names another thread. */
 #ifndef LOCKSTEP_SERVER_NODE_MEMBERSHIP_MEMBERSHIP_H
 #define LOCKSTEP_SERVER_NODE_MEMBERSHIP_MEMBERSHIP_H
@@ -12,6 +13,7 @@ struct membership {
     /* Each of these structs is defined in the file of its name. */
     struct node_bootstrap *bootstrap;
     struct node_change *change;
+    struct node_handover *handover;
     struct node_limits *limits;
     struct node_repair *repair;
     struct node_stop *stop;
@@ -20,12 +22,13 @@ struct membership {
 };
 
 NODE_MODULE_TYPE(membership);
-extern const struct membership_module node_bootstrap_module, node_change_module, node_limits_module, node_repair_module,
-    node_stop_module;
+extern const struct membership_module node_bootstrap_module, node_change_module, node_handover_module,
+    node_limits_module, node_repair_module, node_stop_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void membership_step(struct membership *membership);
 membership_step node_change_begin_step, node_stop_step, node_joint_step, node_limits_step, node_change_step;
+void node_handover_step(struct membership *membership, bool commands_wait);
 
 /* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
 int membership_change_members(struct membership *membership, const struct node_change_request *request, uint64_t tag);

@@ -8,8 +8,8 @@
  * to the log, data.mdb, and its space in the ring and the journal can be reused.
  *
  * So trouble with the journal affects Raft immediately, whereas the ring and the journal absorb trouble with the log
- * for a while. In every case, a leader hands over if another voter can serve (apply/handover.c), and the node resumes
- * automatically when the disk works again. */
+ * for a while. In every case, a leader hands over if another voter can serve (membership/handover.c), and the node
+ * resumes automatically when the disk works again. */
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>

@@ -57,7 +57,6 @@ foreach layer, names : {
     'flushes',
     'in_place',
     'lag',
-    'profile',
     'progress',
     'readers',
     'reports',
@@ -77,7 +76,7 @@ foreach layer, names : {
     'unknown_outcomes',
   ],
   'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair'],
-  'health': ['cluster', 'log_lines', 'measures', 'problems'],
+  'health': ['cluster', 'log_lines', 'measures', 'problems', 'profile'],
 }
   foreach name : names
     node_tests += {layer + '_' + name: 'node' / layer / 'test_' + name + '.c'}

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* profile.h - the calls that this node's state machine has run since the node started. Thread: loop. */
-#ifndef LOCKSTEP_SERVER_NODE_APPLY_PROFILE_H
-#define LOCKSTEP_SERVER_NODE_APPLY_PROFILE_H
+#ifndef LOCKSTEP_SERVER_NODE_HEALTH_PROFILE_H
+#define LOCKSTEP_SERVER_NODE_HEALTH_PROFILE_H
 
 #include "statemachine/runner/profile.h"
 #include "storage/configuration.h"

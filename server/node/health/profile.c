@@ -4,7 +4,7 @@
  *
  * Only the child that answers clients is counted. Its table and records are read a few times per second, and once
  * more before it is closed, so commands cost the loop nothing. All of that is untrusted input (X1). */
-#include "server/node/apply/profile.h"
+#include "server/node/health/profile.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -14,6 +14,7 @@
 #include "server/node/apply/children.h"
 #include "server/node/apply/machine.h"
 #include "server/node/apply/versions.h"
+#include "server/node/health/health.h"
 
 /* So many faults are a problem, until there is a pause of this length. */
 enum { STREAK_FAULTS_MIN = 5 };
@@ -64,13 +65,13 @@ static bool streak_is_over(const struct apply *apply, const struct fault_streak 
     return apply->now_ns - streak->last_ns >= STREAK_PAUSE_NS;
 }
 
-static void streak_extend(struct apply *apply, const struct profiled_method *method, uint64_t faults)
+static void streak_extend(struct health *health, const struct profiled_method *method, uint64_t faults)
 {
-    struct node_profile *profile = apply->profile;
+    struct node_profile *profile = health->profile;
     struct fault_streak *streak = method->key.kind == PROFILE_QUERY ? &profile->query_streak : &profile->command_streak;
-    const uint64_t earlier = streak_is_over(apply, streak) ? 0 : streak->faults;
+    const uint64_t earlier = streak_is_over(&health->apply, streak) ? 0 : streak->faults;
 
-    *streak = (struct fault_streak){earlier + faults, apply->now_ns, method, apply->machine->child->version.id};
+    *streak = (struct fault_streak){earlier + faults, health->now_ns, method, health->machine->child->version.id};
 }
 
 static void profile_add_calls(struct call_profile *view, struct profiled_method *method, enum profile_outcome outcome,
@@ -104,10 +105,10 @@ static void profile_begin_child(struct node_profile *profile, const struct versi
     profile->command_streak.faults = profile->query_streak.faults = 0;
 }
 
-static void profile_collect_counts(struct apply *apply, const struct profile_table *table)
+static void profile_collect_counts(struct health *health, const struct profile_table *table)
 {
-    struct node_profile *profile = apply->profile;
-    if (profile->row_count == 0) profile_begin_child(profile, &apply->machine->child->version.id);
+    struct node_profile *profile = health->profile;
+    if (profile->row_count == 0) profile_begin_child(profile, &health->machine->child->version.id);
 
     /* acquire: pairs with the release store in profile_add_row() */
     const uint32_t count = atomic_load_explicit(&table->count, memory_order_acquire);
@@ -126,16 +127,16 @@ static void profile_collect_counts(struct apply *apply, const struct profile_tab
             if (calls == 0) continue;
 
             profile_add_calls(&profile->view, row->method, outcome, calls);
-            if (outcome == PROFILE_FAULTED) streak_extend(apply, row->method, calls);
+            if (outcome == PROFILE_FAULTED) streak_extend(health, row->method, calls);
         }
     }
 }
 
 /* The method in a row of the child's table; NULL = there is none. */
-static struct profiled_method *profile_method_at(struct apply *apply, uint64_t row)
+static struct profiled_method *profile_method_at(struct health *health, uint64_t row)
 {
-    struct node_profile *profile = apply->profile;
-    if (row >= profile->row_count) profile_collect_counts(apply, apply->machine->child->channel.profile);
+    struct node_profile *profile = health->profile;
+    if (row >= profile->row_count) profile_collect_counts(health, health->machine->child->channel.profile);
 
     return row < profile->row_count ? profile->rows[row].method : NULL;
 }
@@ -182,17 +183,17 @@ static void listed_call_set_text(struct listed_call *call, const void *bytes, si
     }
 }
 
-static void profile_take_record(struct apply *apply, const struct mailbox_record *record)
+static void profile_take_record(struct health *health, const struct mailbox_record *record)
 {
-    struct call_profile *view = &apply->profile->view;
-    struct listed_call call = {.seen_ns = apply->now_ns, .count = 1};
+    struct call_profile *view = &health->profile->view;
+    struct listed_call call = {.seen_ns = health->now_ns, .count = 1};
     if (record->count < sizeof call.record) return;
 
     memcpy(&call.record, record->bytes, sizeof call.record);
-    call.method = profile_method_at(apply, call.record.row);
+    call.method = profile_method_at(health, call.record.row);
     if (call.method == NULL) return;
 
-    call.backtrace.file = *node_version_file(apply, &apply->machine->child->version);
+    call.backtrace.file = *node_version_file(&health->apply, &health->machine->child->version);
     memcpy(call.backtrace.offsets, call.record.backtrace, sizeof call.backtrace.offsets);
 
     listed_call_set_text(&call, record->bytes + sizeof call.record, record->count - sizeof call.record);
@@ -200,16 +201,16 @@ static void profile_take_record(struct apply *apply, const struct mailbox_record
 }
 
 /* Add the source lines to the text of each crash, once another process has resolved them. */
-static void profile_add_frames(struct apply *apply)
+static void profile_add_frames(struct health *health)
 {
-    struct latest_calls *list = &apply->profile->view.faulted;
-    if (apply->env.backtrace_find == NULL) return;
+    struct latest_calls *list = &health->profile->view.faulted;
+    if (health->env.backtrace_find == NULL) return;
 
     for (struct listed_call *call = list->of; call < list->of + list->count; call++) {
         if (call->backtrace.offsets[0] == 0) continue;
 
         const struct frames *frames =
-            apply->env.backtrace_find(apply->env.context, apply->options.data_directory, &call->backtrace);
+            health->env.backtrace_find(health->env.context, health->options.data_directory, &call->backtrace);
         if (frames == NULL) continue;
 
         frames_append(frames, FRAMES_INDENTED, call->text, sizeof call->text);
@@ -219,31 +220,31 @@ static void profile_add_frames(struct apply *apply)
 
 /* --- the module --- */
 
-const struct call_profile *node_profile_collect(struct apply *apply)
+const struct call_profile *node_profile_collect(struct health *health)
 {
-    struct child *child = apply->machine->child;
+    struct child *child = health->machine->child;
 
     if (child != NULL && child->process != NULL && !child_has_broken_channel(child)) {
         struct mailbox *calls = &child->channel.calls;
         struct mailbox_record record;
         for (unsigned i = 0; i < COLLECTED_RECORDS_MAX && mailbox_peek(calls, &record); i++) {
-            profile_take_record(apply, &record);
+            profile_take_record(health, &record);
             mailbox_pass(calls);
         }
 
         (void)mailbox_release(calls);
-        profile_collect_counts(apply, child->channel.profile);
+        profile_collect_counts(health, child->channel.profile);
     }
 
-    profile_add_frames(apply);
-    apply->profile->view.collected_ns = apply->now_ns;
-    return &apply->profile->view;
+    profile_add_frames(health);
+    health->profile->view.collected_ns = health->now_ns;
+    return &health->profile->view;
 }
 
 /* Count the call in which the child has crashed or hung, which the child could not do itself. */
-static void profile_count_crash(struct apply *apply, const struct child *child)
+static void profile_count_crash(struct health *health, const struct child *child)
 {
-    struct node_profile *profile = apply->profile;
+    struct node_profile *profile = health->profile;
     const struct runner_status *status = &child->status;
     const bool is_query = child->fault.call == CALL_QUERY;
     const log_position position = is_query ? status->applied_position : status->call.at.position;
@@ -255,30 +256,30 @@ static void profile_count_crash(struct apply *apply, const struct child *child)
     enum profile_kind kind = status->call.is_tick ? PROFILE_TIMER : PROFILE_COMMAND;
     if (is_query) kind = PROFILE_QUERY;
     const uint32_t running = child->channel.profile->running;
-    struct profiled_method *method = profile_method_at(apply, running != 0 ? running : PROFILE_ROW_UNNAMED + kind);
+    struct profiled_method *method = profile_method_at(health, running != 0 ? running : PROFILE_ROW_UNNAMED + kind);
     if (method == NULL) return;
 
     profile_add_calls(&profile->view, method, PROFILE_FAULTED, 1);
-    streak_extend(apply, method, 1);
+    streak_extend(health, method, 1);
 
     struct listed_call call = {.method = method,
                                .record = {.position = position, .last_position = position},
-                               .seen_ns = apply->now_ns,
+                               .seen_ns = health->now_ns,
                                .count = 1,
                                .backtrace = child->backtrace};
     listed_call_set_text(&call, child->why, strlen(child->why));
     latest_calls_add(&profile->view.faulted, &call);
 }
 
-void node_profile_end_child(struct apply *apply, bool is_blamed)
+void node_profile_end_child(struct health *health, bool is_blamed)
 {
-    const struct child *child = apply->machine->child;
-    (void)node_profile_collect(apply);
+    const struct child *child = health->machine->child;
+    (void)node_profile_collect(health);
 
     const bool was_in_call = child->fault.call == CALL_APPLY || child->fault.call == CALL_QUERY;
-    if (was_in_call && is_blamed) profile_count_crash(apply, child);
+    if (was_in_call && is_blamed) profile_count_crash(health, child);
 
-    apply->profile->row_count = 0;
+    health->profile->row_count = 0;
 }
 
 static bool streak_describe(const struct apply *apply, const struct fault_streak *streak, const char *subject,
@@ -291,24 +292,24 @@ static bool streak_describe(const struct apply *apply, const struct fault_streak
     return true;
 }
 
-bool node_commands_keep_faulting(const struct apply *apply, struct problem_text *ret)
+bool node_commands_keep_faulting(const struct health *health, struct problem_text *ret)
 {
-    return streak_describe(apply, &apply->profile->command_streak, "The state machine", "calls", ret);
+    return streak_describe(&health->apply, &health->profile->command_streak, "The state machine", "calls", ret);
 }
 
 /* Only this node knows its queries, so their faults travel in its report. */
-static void profile_status(const struct apply *apply, struct node_status *ret)
+static void profile_status(const struct health *health, struct node_status *ret)
 {
     struct problem_text text;
-    if (streak_describe(apply, &apply->profile->query_streak, "this node's state machine", "queries", &text))
+    if (streak_describe(&health->apply, &health->profile->query_streak, "this node's state machine", "queries", &text))
         node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_CALLS_FAULTING, &text);
 }
 
-static int profile_open(struct apply *apply)
+static int profile_open(struct health *health)
 {
     for (size_t i = 0; i < PROFILE_FIXED_ROWS; i++)
-        (void)profile_find_method(&apply->profile->view, profile_fixed_keys[i]);
+        (void)profile_find_method(&health->profile->view, profile_fixed_keys[i]);
     return 0;
 }
 
-const struct apply_module node_profile_module = {NODE_STATE(profile), .open = profile_open, .status = profile_status};
+const struct health_module node_profile_module = {NODE_STATE(profile), .open = profile_open, .status = profile_status};

@@ -31,6 +31,7 @@
 #include "server/node/apply/reports.h"
 #include "server/node/apply/snapshots.h"
 #include "server/node/apply/versions.h"
+#include "server/node/membership/membership.h"
 
 #define HANDOVER_CHECK_NS    (50 * NODE_MS)     /* between two comparisons, unless a report arrives */
 #define HANDOVER_RETRY_NS    (1000 * NODE_MS)   /* between two transfers */
@@ -154,43 +155,44 @@ static uint64_t handover_weight(const struct apply *apply, const struct configur
 
 /* Estimates the delay that any leader would have under the present load, from the delays of recent leaders that
  * handed over for being slow. Returns 0 if there is no reason to blame the load. */
-static uint64_t handover_load_delay_ns(const struct apply *apply)
+static uint64_t handover_load_delay_ns(const struct membership *membership)
 {
-    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&membership->replication)->configuration;
     uint64_t delay_ns = 0;
-    if (apply->handover->leading.has_led_well) return 0;
+    if (membership->handover->leading.has_led_well) return 0;
 
     for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {
-        const struct report *report = node_report_of(apply, m->id);
-        if (report == NULL || m->id == apply->identity.member_id || report->delay_ns == DELAY_CANNOT_SERVE) continue;
+        const struct report *report = node_report_of(&membership->apply, m->id);
+        if (report == NULL || m->id == membership->identity.member_id || report->delay_ns == DELAY_CANNOT_SERVE)
+            continue;
         if ((report->flags & REPORT_LED_SLOWLY) != 0) delay_ns = MAX(delay_ns, report->delay_ns);
     }
 
     /* The queue of a saturated link may have grown since the handover. */
-    return delay_ns != 0 ? MAX(delay_ns, node_majority_round_trip_ns(&apply->replication)) : 0;
+    return delay_ns != 0 ? MAX(delay_ns, node_majority_round_trip_ns(&membership->replication)) : 0;
 }
 
 /* Updates each voter's evidence, a leaky bucket: it fills while the voter is much faster, and drains otherwise. */
-static void handover_collect_evidence(struct apply *apply, uint64_t passed_ns, bool commands_wait)
+static void handover_collect_evidence(struct membership *membership, uint64_t passed_ns, bool commands_wait)
 {
-    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
-    struct handover_leadership *leading = &apply->handover->leading;
-    const uint64_t load_delay_ns = handover_load_delay_ns(apply);
+    const struct configuration *c = &node_configuration_latest(&membership->replication)->configuration;
+    struct handover_leadership *leading = &membership->handover->leading;
+    const uint64_t load_delay_ns = handover_load_delay_ns(membership);
     leading->unrivalled_ns += passed_ns;
 
     for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {
-        unsigned peer = node_peer_of(&apply->replication, m->id);
+        unsigned peer = node_peer_of(&membership->replication, m->id);
         if (peer == RAFT_MEMBERS_MAX) continue;
 
         uint64_t weight = 0;
-        if (node_can_serve(apply) && handover_is_candidate(apply, m)) {
-            uint64_t delay_ns = node_report_of(apply, m->id)->delay_ns;
+        if (node_can_serve(&membership->apply) && handover_is_candidate(&membership->apply, m)) {
+            uint64_t delay_ns = node_report_of(&membership->apply, m->id)->delay_ns;
 
             /* The voter's reported delay decides whether this node is leading well. */
-            if (handover_weight(apply, m, delay_ns, commands_wait) != 0) leading->unrivalled_ns = 0;
+            if (handover_weight(&membership->apply, m, delay_ns, commands_wait) != 0) leading->unrivalled_ns = 0;
 
             /* For the evidence, assume that the load would slow the voter as much as it slowed our predecessor. */
-            weight = handover_weight(apply, m, MAX(delay_ns, load_delay_ns), commands_wait);
+            weight = handover_weight(&membership->apply, m, MAX(delay_ns, load_delay_ns), commands_wait);
         }
 
         uint64_t *evidence_ns = &leading->evidence_ns[peer];
@@ -209,36 +211,36 @@ static bool handover_is_urgent(const struct apply *apply)
 }
 
 /* Whether there is enough reason to hand over to the candidate `id`. */
-static bool handover_is_justified(const struct apply *apply, raft_member id)
+static bool handover_is_justified(const struct membership *membership, raft_member id)
 {
     /* Our replica is blocked. A candidate that has not passed the same place may be about to get stuck there too. */
-    if (apply_machine_refuses(apply) || node_machine_hangs_in_apply(apply))
-        return node_member_has_passed(apply, id, handover_next_point(apply));
+    if (apply_machine_refuses(&membership->apply) || node_machine_hangs_in_apply(&membership->apply))
+        return node_member_has_passed(&membership->apply, id, handover_next_point(&membership->apply));
 
-    unsigned peer = node_peer_of(&apply->replication, id);
+    unsigned peer = node_peer_of(&membership->replication, id);
 
     /* Our disk is the problem, so any reachable candidate is better. Its reports only prove that we can hear it. An
      * echo of our own report proves that it also hears us, which the transfer needs. */
-    if (!node_can_serve(apply)) return node_clock_is_echoed(&apply->replication, peer);
+    if (!node_can_serve(&membership->apply)) return node_clock_is_echoed(&membership->replication, peer);
 
-    return apply->handover->leading.evidence_ns[peer] == HANDOVER_EVIDENCE_NS;
+    return membership->handover->leading.evidence_ns[peer] == HANDOVER_EVIDENCE_NS;
 }
 
 /* Returns the voter that should lead instead of this node, or 0 if this node should stay. The fastest justified
  * candidate is preferred. Failing that, a halted leader chooses a voter that is halted at a later command. */
-static raft_member handover_choose(const struct apply *apply)
+static raft_member handover_choose(const struct membership *membership)
 {
-    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
+    const struct configuration *c = &node_configuration_latest(&membership->replication)->configuration;
     raft_member fastest = 0, halted_later = 0;
     uint64_t least_ns = DELAY_CANNOT_SERVE;
 
     for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {
-        if (m->role == CONFIGURATION_VOTER && apply_machine_refuses(apply) &&
-            handover_halted_later(apply, m->id, apply->identity.member_id))
+        if (m->role == CONFIGURATION_VOTER && apply_machine_refuses(&membership->apply) &&
+            handover_halted_later(&membership->apply, m->id, membership->identity.member_id))
             halted_later = m->id;
-        if (!handover_is_candidate(apply, m) || !handover_is_justified(apply, m->id)) continue;
+        if (!handover_is_candidate(&membership->apply, m) || !handover_is_justified(membership, m->id)) continue;
 
-        uint64_t delay_ns = node_report_of(apply, m->id)->delay_ns;
+        uint64_t delay_ns = node_report_of(&membership->apply, m->id)->delay_ns;
         if (delay_ns >= least_ns) continue;
         least_ns = delay_ns;
         fastest = m->id;
@@ -249,58 +251,59 @@ static raft_member handover_choose(const struct apply *apply)
 /* --- handing over --- */
 
 /* Stops accepting commands, so that the target can catch up before the transfer starts. */
-static void handover_begin(struct apply *apply, raft_member target)
+static void handover_begin(struct membership *membership, raft_member target)
 {
-    lk_assert(raft_is_leader(apply->raft));
-    lk_assert(target != apply->identity.member_id);
+    lk_assert(raft_is_leader(membership->raft));
+    lk_assert(target != membership->identity.member_id);
 
-    struct handover_leadership *leading = &apply->handover->leading;
+    struct handover_leadership *leading = &membership->handover->leading;
     leading->target = target;
-    leading->hold_until_ns = apply->now_ns;
-    apply->holds_commands = true;
+    leading->hold_until_ns = membership->now_ns;
+    membership->holds_commands = true;
 
     /* In an urgent case the hold has already expired, so the transfer starts in this iteration. */
-    if (handover_is_urgent(apply)) return;
+    if (handover_is_urgent(&membership->apply)) return;
 
     /* The core gives up a transfer after a short timeout, and a slow link may need longer to deliver the entries in
      * its queue. So let the queue drain first. */
-    const uint64_t delay_ns = node_delay_ns(apply);
+    const uint64_t delay_ns = node_delay_ns(&membership->apply);
     leading->hold_until_ns += MIN(2 * delay_ns, HANDOVER_EVIDENCE_NS);
 
     /* Keep reporting this delay, or this node would look fast as a follower and get leadership back. The delay
      * of a replay is not kept: it is temporary, and says nothing about this node's speed. */
-    if (!node_machine_is_starting(apply)) node_delay_remember(apply, HANDOVER_MEMORY_NS);
-    node_reports_soon(apply);
+    if (!node_machine_is_starting(&membership->apply)) node_delay_remember(&membership->apply, HANDOVER_MEMORY_NS);
+    node_reports_soon(&membership->apply);
 
-    const char *name = apply->options.members[node_peer_of(&apply->replication, target)].name;
-    const uint64_t target_ms = node_report_of(apply, target)->delay_ns / NODE_MS;
-    const char *cause = node_delay_cause(apply);
-    node_log(apply, NODE_LOG_WARN,
+    const char *name = membership->options.members[node_peer_of(&membership->replication, target)].name;
+    const uint64_t target_ms = node_report_of(&membership->apply, target)->delay_ns / NODE_MS;
+    const char *cause = node_delay_cause(&membership->apply);
+    node_log(membership, NODE_LOG_WARN,
              "handing leadership to a faster voter: target=%s delay_ms=%" PRIu64 " target_delay_ms=%" PRIu64
              " cause=\"%s\"",
              name, delay_ns / NODE_MS, target_ms, cause);
-    node_event_log_add(&apply->common, LEVEL_WARN, apply->identity.name,
+    node_event_log_add(&membership->common, LEVEL_WARN, membership->identity.name,
                        "%s hands leadership to %s: its delay is %" PRIu64 " ms (%s), against %" PRIu64 " ms.",
-                       apply->identity.name, name, delay_ns / NODE_MS, cause, target_ms);
+                       membership->identity.name, name, delay_ns / NODE_MS, cause, target_ms);
 }
 
 /* Starts the transfer once the target has acknowledged the whole log, or further waiting is pointless. */
-static void handover_transfer_when_drained(struct apply *apply)
+static void handover_transfer_when_drained(struct membership *membership)
 {
-    struct handover_leadership *leading = &apply->handover->leading;
-    bool is_drained = raft_acked_index(apply->raft, leading->target) == raft_last_index(apply->raft);
+    struct handover_leadership *leading = &membership->handover->leading;
+    bool is_drained = raft_acked_index(membership->raft, leading->target) == raft_last_index(membership->raft);
 
     /* Commands must not wait for a target that has failed meanwhile. */
-    bool has_target = node_report_of(apply, leading->target) != NULL &&
-                      !node_peer_at(&apply->replication, node_peer_of(&apply->replication, leading->target))->lost;
-    if (has_target && !is_drained && apply->now_ns < leading->hold_until_ns) return;
+    bool has_target =
+        node_report_of(&membership->apply, leading->target) != NULL &&
+        !node_peer_at(&membership->replication, node_peer_of(&membership->replication, leading->target))->lost;
+    if (has_target && !is_drained && membership->now_ns < leading->hold_until_ns) return;
 
     /* If the transfer fails, the next one needs new evidence. */
     memset(leading->evidence_ns, 0, sizeof leading->evidence_ns);
-    leading->retry_at_ns = apply->now_ns + HANDOVER_RETRY_NS;
-    apply->holds_commands = false;
-    apply->changed = true;
-    node_step(&apply->replication,
+    leading->retry_at_ns = membership->now_ns + HANDOVER_RETRY_NS;
+    membership->holds_commands = false;
+    membership->changed = true;
+    node_step(&membership->replication,
               (struct raft_event){.type = RAFT_EVENT_TRANSFER, .as.transfer.target = leading->target});
 }
 
@@ -319,100 +322,102 @@ static bool handover_would_return(const struct apply *apply, const struct config
 
 /* Tells the core which members to avoid. The core chooses the successor when this leader stops, is removed or has a
  * lower priority, but knows nothing about the members' replicas. */
-static void handover_advise_core(struct apply *apply)
+static void handover_advise_core(struct membership *membership)
 {
-    const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
-    struct node_handover *h = apply->handover;
+    const struct configuration *c = &node_configuration_latest(&membership->replication)->configuration;
+    struct node_handover *h = membership->handover;
     raft_member avoided[RAFT_MEMBERS_MAX] = {0};
     bool has_successor = false;
 
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct configuration_member *m = &c->members[i];
-        bool is_candidate = handover_is_candidate(apply, m);
-        has_successor |= is_candidate && m->id != apply->leader;
-        if (!is_candidate || handover_would_return(apply, m)) avoided[i] = m->id;
+        bool is_candidate = handover_is_candidate(&membership->apply, m);
+        has_successor |= is_candidate && m->id != membership->leader;
+        if (!is_candidate || handover_would_return(&membership->apply, m)) avoided[i] = m->id;
     }
-    h->lags_behind_follower = has_successor && !node_member_progress(apply, apply->identity.member_id).is_caught_up;
+    h->lags_behind_follower =
+        has_successor && !node_member_progress(&membership->apply, membership->identity.member_id).is_caught_up;
 
     /* For a leader that exits anyway, any successor is better than none. */
-    if (apply->stopping && !has_successor) memset(avoided, 0, sizeof avoided);
+    if (membership->stopping && !has_successor) memset(avoided, 0, sizeof avoided);
 
     if (memcmp(avoided, h->avoided, sizeof avoided) == 0) return;
     memcpy(h->avoided, avoided, sizeof avoided);
-    node_step(&apply->replication, (struct raft_event){.type = RAFT_EVENT_AVOID, .as.avoid.members = avoided});
+    node_step(&membership->replication, (struct raft_event){.type = RAFT_EVENT_AVOID, .as.avoid.members = avoided});
 }
 
 /* Tells the core whether this node should currently decline to become the leader.
  *
  * A follower with a blocked or lagging replica declines until it has been without a leader for an election timeout.
  * That gives healthy members a head start, yet still yields a leader if all members are in trouble (X4). */
-static void handover_decline_leadership(struct apply *apply)
+static void handover_decline_leadership(struct membership *membership)
 {
-    struct node_handover *h = apply->handover;
-    if (apply->leader != 0 || h->leader_seen_at_ns == 0) h->leader_seen_at_ns = apply->now_ns;
+    struct node_handover *h = membership->handover;
+    if (membership->leader != 0 || h->leader_seen_at_ns == 0) h->leader_seen_at_ns = membership->now_ns;
 
-    bool in_trouble = apply_machine_refuses(apply) || h->lags_behind_follower;
-    bool gives_head_start = apply->effects.role == RAFT_FOLLOWER &&
-                            apply->now_ns - h->leader_seen_at_ns < apply->options.election_timeout_ns;
+    bool in_trouble = apply_machine_refuses(&membership->apply) || h->lags_behind_follower;
+    bool gives_head_start = membership->effects.role == RAFT_FOLLOWER &&
+                            membership->now_ns - h->leader_seen_at_ns < membership->options.election_timeout_ns;
 
     /* A parked state machine never continues with this build, so its node always declines (M5). A node that is
      * halted later than the leader must accept, because handover_choose() picks it on purpose. */
     bool declines_leadership =
-        node_machine_status(apply)->parked ||
-        (in_trouble && gives_head_start && !handover_halted_later(apply, apply->identity.member_id, apply->leader));
+        node_machine_status(&membership->apply)->parked ||
+        (in_trouble && gives_head_start &&
+         !handover_halted_later(&membership->apply, membership->identity.member_id, membership->leader));
 
     /* I6: the copy of a single voter would need nobody's vote. */
-    if (replication_may_be_copy(&apply->replication)) declines_leadership = true;
-    if (declines_leadership == apply->declines_leadership) return;
+    if (replication_may_be_copy(&membership->replication)) declines_leadership = true;
+    if (declines_leadership == membership->declines_leadership) return;
 
-    apply->declines_leadership = declines_leadership;
-    node_step(&apply->replication,
+    membership->declines_leadership = declines_leadership;
+    node_step(&membership->replication,
               (struct raft_event){.type = RAFT_EVENT_DECLINE_LEADERSHIP,
                                   .as.decline_leadership.declines_leadership = declines_leadership});
-    node_wake(apply, NODE_LOOP); /* the next iteration hands leadership over */
-    apply->changed = true;
+    node_wake(membership, NODE_LOOP); /* the next iteration hands leadership over */
+    membership->changed = true;
 }
 
 /* --- the step --- */
 
 /* Compares the members and advises the core. On the leader, also begins or continues a handover. */
-static void handover_check(struct apply *apply, bool commands_wait)
+static void handover_check(struct membership *membership, bool commands_wait)
 {
-    struct node_handover *h = apply->handover;
+    struct node_handover *h = membership->handover;
 
     /* Count the time since the last check, but at most one check interval plus one loop iteration. The iteration's
-     * apply->passed_ns is capped, so a host that was suspended does not gain all the evidence in one step. */
-    const uint64_t passed_ns = MIN(apply->now_ns - h->checked_at_ns, HANDOVER_CHECK_NS + apply->passed_ns);
-    h->checked_at_ns = apply->now_ns;
-    apply->has_member_news = false;
+     * membership->passed_ns is capped, so a host that was suspended does not gain all the evidence in one step. */
+    const uint64_t passed_ns = MIN(membership->now_ns - h->checked_at_ns, HANDOVER_CHECK_NS + membership->passed_ns);
+    h->checked_at_ns = membership->now_ns;
+    membership->has_member_news = false;
 
-    handover_advise_core(apply);
-    if (!raft_is_leader(apply->raft) || apply->stopping) { /* stop.c makes its own transfer */
+    handover_advise_core(membership);
+    if (!raft_is_leader(membership->raft) || membership->stopping) { /* stop.c makes its own transfer */
         h->leading = (struct handover_leadership){.target = 0};
-        apply->holds_commands = false;
+        membership->holds_commands = false;
         return;
     }
 
-    handover_collect_evidence(apply, passed_ns, commands_wait);
+    handover_collect_evidence(membership, passed_ns, commands_wait);
 
     /* Do not interfere with a transfer that is under way, whoever has started it. */
-    if (raft_is_transferring(apply->raft)) h->leading.retry_at_ns = apply->now_ns + HANDOVER_RETRY_NS;
-    if (!apply->holds_commands && apply->now_ns >= h->leading.retry_at_ns) {
-        raft_member target = handover_choose(apply);
-        if (target != 0) handover_begin(apply, target);
+    if (raft_is_transferring(membership->raft)) h->leading.retry_at_ns = membership->now_ns + HANDOVER_RETRY_NS;
+    if (!membership->holds_commands && membership->now_ns >= h->leading.retry_at_ns) {
+        raft_member target = handover_choose(membership);
+        if (target != 0) handover_begin(membership, target);
     }
-    if (apply->holds_commands) handover_transfer_when_drained(apply);
+    if (membership->holds_commands) handover_transfer_when_drained(membership);
 }
 
-void node_handover_step(struct apply *apply, bool commands_wait)
+void node_handover_step(struct membership *membership, bool commands_wait)
 {
-    const struct node_handover *h = apply->handover;
-    bool is_due = apply->has_member_news || apply->now_ns - h->checked_at_ns >= HANDOVER_CHECK_NS;
+    const struct node_handover *h = membership->handover;
+    bool is_due = membership->has_member_news || membership->now_ns - h->checked_at_ns >= HANDOVER_CHECK_NS;
 
     /* Check in every step while commands or an election may be waiting for the result. */
-    if (is_due || h->lags_behind_follower || apply->holds_commands || !node_can_serve(apply))
-        handover_check(apply, commands_wait);
-    handover_decline_leadership(apply);
+    if (is_due || h->lags_behind_follower || membership->holds_commands || !node_can_serve(&membership->apply))
+        handover_check(membership, commands_wait);
+    handover_decline_leadership(membership);
 }
 
-const struct apply_module node_handover_module = {NODE_STATE(handover)};
+const struct membership_module node_handover_module = {NODE_STATE(handover)};
