@@ -32,7 +32,7 @@ struct format_text format_refusal_by(struct format_levels runs, uint32_t level)
 
 struct format_text format_refusal(uint32_t level)
 {
-    return format_refusal_by((struct format_levels){FORMAT_LEVEL_MIN, FORMAT_LEVEL}, level);
+    return format_refusal_by((struct format_levels){FORMAT_LEVEL_OLDEST, FORMAT_LEVEL}, level);
 }
 
 bool runtime_is_too_old(const struct runtime_version *version)

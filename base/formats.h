@@ -14,10 +14,10 @@
 
 /* The version of every layout that has never changed. No record has a lower one. */
 enum { FORMAT_LEVEL_FIRST = 200 };
-/* Compatibility begins at this level. Every build restores backups and runs runtimes from this level on. */
+/* Every build runs clusters, restores backups and runs runtimes from this level on. */
 enum { FORMAT_LEVEL_OLDEST = 400 };
-/* U9: this build runs a cluster at its own level, or at the level of the previous release. */
-enum { FORMAT_LEVEL_MIN = 400, FORMAT_LEVEL = 500 };
+/* The levels of the previous release and of this build. A peer must run a build that has FORMAT_LEVEL_MIN (U9). */
+enum { FORMAT_LEVEL_MIN = 500, FORMAT_LEVEL = 600 };
 /* The numbers between two releases change no layout. With them, tests simulate newer builds in one process. */
 enum { FORMAT_LEVEL_READ_MAX = FORMAT_LEVEL + 99 };
 
@@ -25,7 +25,7 @@ struct format_levels {
     uint32_t min, max;
 };
 
-/* Each row defines NAME_VERSION, the newest layout, and NAME_VERSION_BEFORE, the layout at FORMAT_LEVEL_MIN. */
+/* Each row defines NAME_VERSION, the newest layout, and NAME_VERSION_BEFORE, which is written at lower levels. */
 #define FORMAT(name, newest, before) name##_VERSION = (newest), name##_VERSION_BEFORE = (before)
 enum {
     /* The files of a data directory. STORAGE covers `identity`. The files `lock`,

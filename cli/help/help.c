@@ -290,7 +290,7 @@ static int version_run(struct cli *cli)
 {
     if (cli->json)
         output_print(OUTPUT(Program, .version = build_version, .commit = build_commit,
-                            .format_level_min = FORMAT_LEVEL_MIN, .format_level = FORMAT_LEVEL));
+                            .format_level_min = FORMAT_LEVEL_OLDEST, .format_level = FORMAT_LEVEL));
     else
         printf("lockstep %s (%s)\n", build_version, build_commit);
     return EXIT_OK;

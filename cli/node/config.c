@@ -217,7 +217,7 @@ static enum check_result checker_fits_level(struct checker *c)
     const char *directory = c->options.node.data_directory;
     struct boot boot;
     int rc = boot_read(disk_posix(), directory, &boot);
-    const struct format_levels supported = {FORMAT_LEVEL_MIN, FORMAT_LEVEL};
+    const struct format_levels supported = {FORMAT_LEVEL_OLDEST, FORMAT_LEVEL};
     if (rc == 0 && format_levels_have(supported, boot.format_level)) return CHECK_OK;
     if (rc != 0 && rc != LOCKSTEP_EVERSION) return CHECK_OK;
 

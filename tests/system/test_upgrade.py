@@ -55,10 +55,8 @@ class Samples(Case):
                     programs.run(
                         read_by.path, "backup", "restore", folder / kind, "--config", cluster.config, "--node", "n1"
                     )
-                elif made_by.facts["format_level"] >= read_by.facts["format_level_min"]:
-                    shutil.copytree(folder / kind, folder / "n1")
                 else:
-                    continue
+                    shutil.copytree(folder / kind, folder / "n1")
                 sample.serve(read_by, cluster)
                 self.assertEqual(sample.final_hashes(read_by, cluster, name), hashes[name], f"{name}, {kind}")
                 cluster.stop()

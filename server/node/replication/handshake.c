@@ -74,8 +74,8 @@ int node_handshake_refuse(struct replication *replication, char *reason, int cod
     return code;
 }
 
-/* Checks that each build can run at the other node's format level (U9). A handshake from an incompatible build may
- * have no valid field except its levels. */
+/* Checks that each build can run at the other node's format level, and that the builds are at most one release apart
+ * (U9). A handshake from an incompatible build may have no valid field except its levels. */
 static int handshake_compare_levels(struct replication *replication, const struct transport_handshake *theirs,
                                     char *reason)
 {
@@ -86,13 +86,15 @@ static int handshake_compare_levels(struct replication *replication, const struc
     bool they_support_ours = own_level == 0 || format_levels_have(*their, own_level);
     /* Level 0 means no cluster yet. Each node would bootstrap at its newest level, so those must be equal. */
     bool agree_on_bootstrap = level != 0 || their->max == our->max;
-    if (we_support_theirs && they_support_ours && agree_on_bootstrap) return 0;
+    /* A stopped cluster may skip a release, but running nodes understand only the previous one. */
+    bool is_recent = their->max >= MIN(FORMAT_LEVEL_MIN, our->max);
+    if (we_support_theirs && they_support_ours && agree_on_bootstrap && is_recent) return 0;
 
     return node_handshake_refuse(
         replication, reason, LOCKSTEP_EVERSION,
         "%s runs at format levels %u to %u, the other node at %u to %u; use lockstep %s on both",
         text_is_name(theirs->name) ? theirs->name : "one node", their->min, their->max, our->min, our->max,
-        format_release(level != 0 ? MAX(level, FORMAT_LEVEL_OLDEST) : MAX(their->max, our->max)).text);
+        format_release(level != 0 ? MAX(level, FORMAT_LEVEL_MIN) : MAX(their->max, our->max)).text);
 }
 
 int node_handshake_compare(struct replication *replication, const struct transport_handshake *handshake, char *reason)

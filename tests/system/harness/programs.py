@@ -147,8 +147,6 @@ def raise_level(tree):
     new = 10000 * int(major) + 100 * (int(minor) + 1)
     run(tree / "tools/dist/version.py", f"{major}.{int(minor) + 1}.0")
 
-    formats = tree / "base/formats.h"
-    formats.write_text(re.sub(r"FORMAT\((\w+), (\d+), \d+\)", r"FORMAT(\1, \2, \2)", formats.read_text()))
     for name, before, after in (
         (
             "base/formats.h",

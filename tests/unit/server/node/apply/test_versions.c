@@ -723,7 +723,7 @@ TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
     expect_refusal(raise_level(), "does not answer");
     isolate(follower, false);
     restart_with_build(follower, FORMAT_LEVEL); /* the way back is still open */
-    expect_refusal(raise_level(), "cannot read format level 501");
+    expect_refusal(raise_level(), "cannot read format level 601");
     restart_with_build(follower, NEXT_LEVEL);
     expect_done(operate(leader_of(cluster),
                         (struct node_machine_request){.action = NODE_MACHINE_FINALIZE_UPGRADE, .is_dry_run = true}));
@@ -749,7 +749,7 @@ TEST(old_build_neither_starts_nor_joins_after_the_raise) /* U9 */
     expect_healthy(CLUSTER_V1);
     cluster_kill(cluster, follower);
     cluster_build_install(cluster, follower, build_of_level(FORMAT_LEVEL));
-    expect_start_refused(follower, "needs a newer release (format level 501); use lockstep 0.5");
+    expect_start_refused(follower, "needs a newer release (format level 601); use lockstep 0.6");
 
     cluster_wipe(cluster, follower);
     start_node(follower);
@@ -765,7 +765,7 @@ TEST(leader_with_the_old_build_does_not_call_the_upgrade_finalized) /* U10 */
     restart_with_build(follower, NEXT_LEVEL);
     restart_with_build(other, NEXT_LEVEL);
     ck_assert_uint_eq(leader_of(cluster), leader);
-    expect_refusal(raise_level(), "runs a build that cannot read format level 501");
+    expect_refusal(raise_level(), "runs a build that cannot read format level 601");
 }
 
 TEST(member_that_has_just_stopped_keeps_its_way_back) /* U10 */
@@ -795,12 +795,59 @@ TEST(build_that_has_dropped_the_level_neither_starts_nor_joins) /* U9 */
 {
     begin();
     cluster_kill(cluster, follower);
-    cluster_build_install(cluster, follower, (struct node_build){.levels = {600, 700}});
-    expect_start_refused(follower, "too old for this release (format level 500); use lockstep 0.6 first");
+    cluster_build_install(cluster, follower, (struct node_build){.levels = {700, 800}});
+    expect_start_refused(follower, "too old for this release (format level 600); use lockstep 0.7 first");
     cluster_wipe(cluster, follower);
     start_node(follower);
     cluster_run(cluster, 3 * SECOND);
+    expect_words(status_of(cluster, leader).members[follower].note, "use lockstep 0.6 on both");
+}
+
+/* Bootstraps a cluster with the builds of the oldest level, and stops it. */
+static void begin_at_oldest_level(void)
+{
+    cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(400)});
+    for (unsigned i = 0; i < 3; i++) {
+        cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL_OLDEST, FORMAT_LEVEL_OLDEST}});
+        ck_assert(cluster_start(cluster, i));
+    }
+    ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+    fill_log();
+}
+
+TEST(stopped_cluster_skips_a_release) /* U9 */
+{
+    begin_at_oldest_level();
+    for (unsigned i = 0; i < 3; i++) cluster_build_install(cluster, i, (struct node_build){0});
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(status_of(cluster, 0).format_level, FORMAT_LEVEL_OLDEST);
+
+    expect_done(raise_level());
+    expect_healthy(CLUSTER_V1);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(status_of(cluster, i).format_level, FORMAT_LEVEL);
+}
+
+TEST(running_cluster_passes_through_each_release_but_need_not_be_finalized) /* U9 */
+{
+    const struct node_build previous = {.levels = {FORMAT_LEVEL_OLDEST, FORMAT_LEVEL_MIN}};
+    begin_at_oldest_level();
+    leader = leader_of(cluster);
+    follower = (leader + 1) % 3;
+
+    cluster_kill(cluster, follower);
+    cluster_build_install(cluster, follower, (struct node_build){0});
+    ck_assert(cluster_start(cluster, follower));
+    cluster_run(cluster, 3 * SECOND);
     expect_words(status_of(cluster, leader).members[follower].note, "use lockstep 0.5 on both");
+
+    for (unsigned i = 0; i < 3; i++) {
+        if (i == follower) continue;
+        cluster_kill(cluster, i);
+        cluster_build_install(cluster, i, previous);
+        ck_assert(cluster_start(cluster, i));
+    }
+    expect_healthy(CLUSTER_V1);
 }
 
 TEST(empty_node_of_the_release_before_joins_during_an_upgrade) /* U9 */
