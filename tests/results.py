@@ -3,6 +3,7 @@
 """Summarises meson's JSON test log for ./dev.
 
 Prints one tab-separated row per test: result, name, CPU time in milliseconds, and why it failed or was skipped.
+For a test that passed, the last column has the lines that it began with `notice: `.
 """
 
 import argparse
@@ -13,6 +14,7 @@ NOT_FAILED = ("OK", "EXPECTEDFAIL", "SKIP", "UNFINISHED")
 REASON_CHARACTERS_MAX = 600
 
 SKIP_REASON = re.compile(r"(?m)^skipped: (.*)")
+NOTICE = re.compile(r"(?m)^notice: (.*)")
 C_FAILURE = re.compile(r"(?m)^(?:.*:[EF]:|SUMMARY: ).*")  # from check, or from a sanitizer
 PYTHON_FAILURE = re.compile(r"(?m)^(?:FAIL|ERROR): (\w+).*\n-+\nTraceback.*\n((?: .*\n)+)(.*)")
 # tests/timed writes these lines.
@@ -33,6 +35,9 @@ def reason(test):
         return f"stopped after {test['duration']:.0f} s"
 
     output = "\n".join(streams(test))
+    if test["result"] == "OK":
+        return "; ".join(NOTICE.findall(output))
+
     causes = SKIP_REASON.findall(output) + C_FAILURE.findall(output)
     for case, stack, error in PYTHON_FAILURE.findall(output):
         lines_in_tests = re.findall(r"test_\w+.py.(, line \d+)", stack)

@@ -53,6 +53,7 @@ mkdir -p build/meson-logs
 [ "$1" != test ] || cat results >build/meson-logs/testlog-timed.json"""
 PASSED = {"name": "one", "result": "OK"}
 SKIPPED = {"name": "two", "result": "SKIP", "stdout": "seed 1\nskipped: this test needs root\n"}
+PATCH = "What: a bug\nBy: one\n--- a/tests/one.c\n+++ b/tests/one.c\n@@ -1 +1 @@\n-a < b\n+a <= b\n"
 
 
 class FakeHost(unittest.TestCase):
@@ -178,6 +179,11 @@ class Dev(FakeHost):
         code, output = self.dev("test", results=[PASSED, SKIPPED], CI="true")
         self.assertEqual(code, 1, output)
         self.assertRegex(output, r"failed: build: two: skipped: this test needs root\n\d+ passed, 1 failed\n$")
+
+    def test_the_notice_of_a_test_that_passed_is_shown_and_fails_nothing(self):
+        code, output = self.dev("test", results=[PASSED | {"stdout": "text\nnotice: a is stale\n"}], CI="true")
+        self.assertEqual(code, 0, output)
+        self.assertRegex(output, r"notice: one: a is stale\n\d+ passed, 0 failed\n$")
 
     def test_the_last_lines_name_each_failed_case_and_its_error(self):
         stack = (
@@ -605,6 +611,45 @@ class ExtendedSuites(EquippedHost):
     def test_a_time_budget_that_cannot_be_used_is_rejected(self):
         for words in (["--minutes"], ["--minutes", "0"], ["--minutes", "seeds"], ["--minutes", "5", "packages"]):
             self.assertEqual(self.dev("test", "long", *words)[0], 2, words)
+
+
+class StaleMutants(EquippedHost):
+    def setUp(self):
+        super().setUp()
+        self.fake_tool("git", f'exec {shutil.which("git")} "$@"')
+        subprocess.run(["git", "init", "--quiet", self.tree], check=True)
+        (self.tree / "real-dev").rename(self.tree / "dev")
+        self.fake_tool("../tools/dist/release.sh", "echo released >>calls")
+
+        self.mutants = self.tree / "tests/mutants"
+        (self.mutants / "harmless").mkdir()
+        shutil.copy(DEV.parent / "tests/mutants/run.py", self.mutants)
+        for patch in ("off-by-one.patch", "harmless/words.patch"):
+            (self.mutants / patch).write_text(PATCH)
+
+    def check(self):
+        command = [sys.executable, self.mutants / "run.py", "--check"]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    def test_ci_lists_a_stale_patch_and_passes(self):
+        done = self.check()
+        self.assertEqual(done.returncode, 0, done.stdout)
+        self.assertRegex(done.stdout, r"(?m)^notice: .*off-by-one")
+
+    def test_ci_fails_if_a_patch_names_no_test(self):
+        (self.mutants / "off-by-one.patch").write_text(PATCH.replace("By: one\n", ""))
+        self.assertEqual(self.check().returncode, 1)
+
+    def test_the_weekly_suite_and_the_release_require_that_every_patch_applies(self):
+        for command in (["test", "long", "mutants"], ["release"]):
+            code, output = self.dev(*command)
+            self.assertEqual(code, 1, output)
+            self.assertIn("off-by-one.patch: does not apply", output)
+            self.assertNotIn("released", self.calls())
+
+        (self.tree / "tests/one.c").write_text("a < b\n")
+        self.assertEqual(self.dev("release")[0], 0)
+        self.assertIn("released", self.calls())
 
 
 class Budget(unittest.TestCase):

@@ -22,13 +22,11 @@ import signal
 import subprocess
 import sys
 import tempfile
-import textwrap
 import time
 from concurrent import futures
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
-README = HERE / "README.md"
 HARMLESS = HERE / "harmless" / "words.patch"
 NOT_COPIED = {".git", "build", "install", "node_modules", "__pycache__"}
 # The first of these that a failed test has printed is shown as its finding.
@@ -133,20 +131,24 @@ def introspect(build, what):
     return json.loads((build / "meson-info" / f"intro-{what}.json").read_text(encoding="utf-8"))
 
 
-def check(mutants, build):
+def check(mutants, build, is_strict):
     """build: a build directory that has every test, or None."""
     tests = {test["name"] for test in introspect(build, "tests")} if build else None
-    wrong = 0
+    faults = [fault for mutant in mutants for fault in mutant.faults(tests)]
+    for fault in faults:
+        print(fault)
+
+    stale = []
     for mutant in mutants:
-        faults = list(mutant.faults(tests))
         applies, said = mutant.apply(ROOT, "--check")
         if not applies:
-            faults.append(f"{mutant.path.name}: does not apply any more:\n{said}")
-        for fault in faults:
-            print(fault)
-        wrong += bool(faults)
-    print(f"mutants: {len(mutants)}, {wrong} wrong")
-    return 1 if wrong or not mutants else 0
+            stale.append(mutant.name)
+            print(f"{mutant.path.name}: does not apply any more:\n{said}")
+    if stale:
+        print(f"notice: these patches no longer apply, see tests/mutants/README.md: {' '.join(stale)}")
+
+    print(f"mutants: {len(mutants)}, {len(faults)} errors in header lines, {len(stale)} stale")
+    return 1 if faults or not mutants or (stale and is_strict) else 0
 
 
 def copy_tree(tree):
@@ -259,21 +261,6 @@ def hunt(copies, mutants, by):
     return copies.map(first_finding, mutants)
 
 
-def record(mutants, findings, summary):
-    """Replace the end of README.md."""
-    rows = [
-        (f"`{mutant.name}`", mutant.fields["What"], mutant.fields.get("Rule", ""), found[:140])
-        for mutant, found in zip(mutants, findings)
-    ]
-    table = ["| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |\n" for row in rows]
-    text = "".join(README.read_text(encoding="utf-8").partition("## What was found\n")[:2])
-    note = textwrap.fill(f"`./dev mutants --record` writes this section from one whole run: {summary}.", 120)
-    README.write_text(
-        f"{text}\n{note}\n\n| mutant | what it does wrong | rule | found by |\n|---|---|---|---|\n{''.join(table)}",
-        encoding="utf-8",
-    )
-
-
 def transcripts(copies, mutants):
     """Check that some mutant changes each transcript; a transcript that never changes tests nothing."""
     finders = sorted(f"scenario_{path.stem}" for path in (HERE.parent / "unit/scenario").glob("*.txt"))
@@ -297,9 +284,9 @@ def main():
         "--since", metavar="COMMIT", help="only the new and changed mutants, and a random tenth of the others"
     )
     parser.add_argument(
-        "--record", action="store_true", help="write a whole run into README.md, if every mutant is found"
+        "--check", action="store_true", help="only check the header lines, and list the patches that no longer apply"
     )
-    parser.add_argument("--check", action="store_true", help="only check that each patch is complete and applies")
+    parser.add_argument("--strict", action="store_true", help="with --check: fail if a patch no longer applies")
     parser.add_argument(
         "--tests-of", type=pathlib.Path, metavar="BUILD", help="with --check: each finder must be a test of this build"
     )
@@ -307,13 +294,11 @@ def main():
         "--transcripts", action="store_true", help="show which mutants of raft/ change each of tests/unit/scenario"
     )
     options = parser.parse_args()
-    if options.record and (options.names or options.by or options.since):
-        parser.error("--record needs a whole run")
     mutants, begun = read_mutants(options.names), time.monotonic()
     if options.since:
         mutants = choose_since(options.since, mutants)
     if options.check:
-        return check(mutants + [Mutant(HARMLESS)], options.tests_of)
+        return check(mutants + [Mutant(HARMLESS)], options.tests_of, options.strict)
     copies = Copies(min(len(os.sched_getaffinity(0)), len(mutants)))
     if options.transcripts:
         return transcripts(copies, mutants)
@@ -326,8 +311,6 @@ def main():
         f"in {(time.monotonic() - begun) / 60:.0f} minutes"
     )
     print(summary + (f"; these survive: {' '.join(survivors)}" if survivors else ""))
-    if options.record and not survivors:
-        record(mutants, findings, summary)
     return 1 if survivors else 0
 
 

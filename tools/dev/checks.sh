@@ -10,7 +10,7 @@ budget=()                       # options of tests/budget.py, which then runs th
 jobs=$((processors + 1))        # most tests compute, and a few wait
 system_jobs=$((processors * 3)) # system tests wait for two thirds of their time
 
-passed=0 failures=() skips=() unfinished=()
+passed=0 failures=() skips=() unfinished=() notices=()
 parts=() # rows for tests/times.py: NAME=MILLISECONDS of CPU time
 
 # Sets children_ms to the CPU time of all ended children of this shell or subshell.
@@ -98,7 +98,11 @@ suites() {
     while IFS=$'\t' read -r result name ms reason; do
         parts+=("$directory: $name=$ms")
         case $result in
-        OK | EXPECTEDFAIL) passed=$((passed + 1)) ;;
+        OK)
+            passed=$((passed + 1))
+            if [ -n "$reason" ]; then notices+=("$name: $reason"); fi
+            ;;
+        EXPECTEDFAIL) passed=$((passed + 1)) ;;
         SKIP) skip "$directory: $name" "$reason" ;;
         UNFINISHED) unfinished+=("$directory: $name: $reason") ;;
         *) failures+=("$directory: $name${reason:+: $reason}") ;;
@@ -121,9 +125,10 @@ summary() {
     report_counts
 }
 
-# Prints the checks that have not passed and the totals, and returns false if anything has failed.
+# Prints the notices, the checks that have not passed and the totals, and returns false if anything has failed.
 report_counts() {
     local line
+    for line in "${notices[@]}"; do say "notice: $line"; done
     for line in "${skips[@]}"; do say "skipped: $line"; done
     for line in "${unfinished[@]}"; do say "not finished: $line"; done
     for line in "${failures[@]}"; do say "failed: $line"; done

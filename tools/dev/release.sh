@@ -28,6 +28,7 @@ release() {
     [ "$(id -u)" = 0 ] || die "release: the image needs root; run sudo ./dev release"
     [ -e .git ] || die "release: run this in a git checkout"
     ensure build typescript debs root image node release tarball
+    step "mutants: every patch applies" python3 tests/mutants/run.py --check --strict
     tools/dist/release.sh build/release
     if [ -n "${SUDO_UID:-}" ]; then chown -R "$SUDO_UID" build/release && chown "$SUDO_UID" build; fi
 }

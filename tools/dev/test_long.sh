@@ -51,7 +51,8 @@ minutes_until() {
 
 long_mutants() {
     ensure build test typescript node system
-    check "mutants" python3 tests/mutants/run.py
+    check "mutants: every patch applies" python3 tests/mutants/run.py --check --strict &&
+        check "mutants" python3 tests/mutants/run.py
 }
 
 # simulate NAME DIVISOR OPTION...: runs seeds from $seed on, for this fraction of $minutes_left. The simulator accepts
