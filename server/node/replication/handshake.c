@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* handshake.c - I1: this node's handshake, and the checks of a peer's handshake that need no memory of that peer.
- * peers.c decides which peer a handshake is from.
+ * peer_handshakes.c decides which peer a handshake is from.
  * Thread: loop. */
 #include <stdarg.h>
 #include <stdio.h>

@@ -396,7 +396,7 @@ struct node_peer {
     char named_leader[CONFIGURATION_NAME_BYTES_MAX]; /* LISTED: the leader that this peer last named; "" = none (I4) */
     bool move_advised; /* a log line has said that the cluster knows other addresses of this member */
     bool has_led;      /* the member has led this node from said_peer */
-    bool dials_second; /* the member is dialled at its second address (peers.c), not at the configuration's */
+    bool dials_second; /* the member is dialled at its second address, not at the configuration's */
     uint64_t dial_ns;  /* when the member was last connected, or when dials_second last changed */
 };
 
