@@ -160,7 +160,6 @@ extended_tests = [
   'replay_guide',
   'service_guide',
   'toolchain',
-  'tutorial',
 ]
 # CI runs these with ASan, at the same length, so it does not repeat them without.
 extended_tests += ['grpc', 'hostile', 'status_output', 'tail_hostile', 'tls_library']
@@ -176,6 +175,7 @@ longest_tests = [
   'peer_tls',
   'sessions',
   'snapshot',
+  'tutorial',
 ]
 
 # A sanitizer build has only the following tests. CI runs the first list, and `./dev test long sanitizers` runs both.

@@ -9,7 +9,7 @@ import shutil
 import tarfile
 
 from harness import node, process, settings
-from harness.case import Case, full_length_only, main
+from harness.case import Case, main
 from harness.clients import readme_parts
 from test_machine import build
 
@@ -29,11 +29,7 @@ class PackageCase(Case):
 
 
 class Package(PackageCase):
-    def test_the_tests_without_a_cluster_pass(self):
-        self.succeed("node", "test/offline.js", directory=node.package())
-
-    @full_length_only
-    def test_npm_test_finds_that_the_types_fit_the_code(self):
+    def test_the_types_fit_the_code_and_the_tests_without_a_cluster_pass(self):
         self.succeed("npm", "test", directory=node.package())
 
     def test_the_readme_runs_with_the_tarball_outside_the_tree(self):

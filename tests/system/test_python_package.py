@@ -11,7 +11,7 @@ import urllib.error
 import urllib.request
 
 from harness import ports, process, python_client, settings
-from harness.case import Case, full_length_only, main
+from harness.case import Case, main
 from harness.clients import readme_parts
 from harness.waiting import until
 from test_machine import build
@@ -150,7 +150,6 @@ class Package(InstalledCase):
         self.assertTrue(report, errors)
         self.assertNotRegex(report, r"(?m)^lockstep ")
 
-    @full_length_only
     def test_the_installed_package_is_typed(self):
         mypy = "/usr/bin/python3", "-m", "mypy", "--cache-dir", self.folder / "cache"
         self.succeed(*mypy, "lockstep", self.service, directory=self.copy)

@@ -7,6 +7,8 @@ The paragraph before a block of code names its file last, and says what to do wi
     "above `NAME`"       it goes before the line that defines NAME
 A diff has one hunk for each paragraph of its block. A paragraph with "Ctrl-C" stops all that runs in other terminals.
 The test has a network of its own, so the commands keep their ports. Each host of the last page is a further namespace.
+
+The tutorial's short form, which CI runs, follows every page but omits the random searches.
 """
 
 import json
@@ -37,6 +39,8 @@ VARYING = re.compile(
 )
 # These commands only read, and their output needs a moment to become true.
 EVENTUAL = re.compile(r"^lockstep (status|backup verify)|/metrics")
+# These commands search for bugs with a new seed, which takes long and changes nothing.
+SEARCH = re.compile(r"make test|lockstep machine test (?!.*--seed)")
 FAILURE = re.compile(r"^(FAILED|lockstep: )", re.MULTILINE)
 
 
@@ -180,6 +184,10 @@ class Reader(Case):
 
 
 class Tutorial(Reader):
+    def run_command(self, host, command, shown):
+        if settings.FULL or not SEARCH.match(command):
+            super().run_command(host, command, shown)
+
     def add_hosts(self):
         """Each host gets an address and a home directory. A script stands in for ssh, which only copies files."""
         self.network = network.Network(HOSTS)

@@ -4,7 +4,7 @@
 import pathlib
 
 from harness import node, process, python_client, settings
-from harness.case import Case, full_length_only, main
+from harness.case import Case, main
 from harness.clients import SECONDS, readme_parts
 from test_machine import build
 from test_node_package import PackageCase
@@ -52,7 +52,6 @@ class Readmes(PackageCase):
 
 
 class Types(InstalledCase):
-    @full_length_only
     def test_the_python_worker_of_the_shop_is_typed(self):
         mypy = "/usr/bin/python3", "-m", "mypy", "--cache-dir", f"{self.directory}/cache"
         self.succeed(*mypy, "lockstep", EXAMPLES / "shop/worker.py", directory=self.copy)
