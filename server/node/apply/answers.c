@@ -248,6 +248,11 @@ static bool answers_peek(struct apply *apply, struct runner_answer *ret)
     return channel_peek_answer(&child->channel, ret);
 }
 
+void child_answers_release(struct child *child)
+{
+    if (mailbox_release(&child->channel.answers)) child->process->wake(child->process, RUNNER_MACHINE);
+}
+
 bool node_answers_wait(struct apply *apply)
 {
     struct runner_answer answer;

@@ -123,9 +123,6 @@ static inline bool child_takes_snapshot(const struct child *child)
     return child->status.call.kind == CALL_SNAPSHOT || child->channel.board->paused_index != 0;
 }
 
-/* Whether the child has failed through the state machine's fault, rather than, for example, the OOM killer's. */
-bool child_is_blamed(const struct child *child);
-
 /* Whether restore() has succeeded, but not with the state that the snapshot describes. */
 static inline bool child_found_state_wrong(const struct child *child)
 {
@@ -147,12 +144,16 @@ void node_child_close(struct apply *apply, struct child **child);
 
 /* Change plan.answer_from. This counts for the entries that the child gets from now on. */
 void child_answer_from(struct child *child, log_position first);
-/* The owner has finished with the answers that it passed in child->channel. */
-void child_answers_release(struct child *child);
-/* Ask a running child for a snapshot, unless a more urgent request is open. */
-void child_want_state(struct child *child, enum state_purpose purpose);
 /* Let a child with a process begin no entry while its memtable has this size; 0 = no limit. */
 void child_stall_at(struct child *child, uint64_t bytes);
+
+/* Read snapshots and old entries from the disk into the children's inboxes. Thread: NODE_MACHINE. */
+void node_children_work(struct apply *apply);
+
+/* --- blame.c: whether a child has failed, and who is to blame. */
+/* Whether the child has failed through the state machine's fault, rather than, for example, the OOM killer's. */
+bool child_is_blamed(const struct child *child);
+
 /* End the child because one of its SSTables cannot be read. */
 void node_child_lose_tables(struct apply *apply, struct child *child);
 /* Whether snapshot_write() has written nothing for runner.call_timeout. */
@@ -162,10 +163,11 @@ bool node_child_fails_snapshots(const struct apply *apply, const struct child *c
 /* Whether a snapshot call has lacked memory, and no snapshot was written since. */
 bool node_snapshot_lacked_memory(const struct apply *apply);
 
-/* Read snapshots and old entries from the disk into the children's inboxes. Thread: NODE_MACHINE. */
-void node_children_work(struct apply *apply);
+/* --- snapshot_streams.c: the snapshots that a child writes. */
+/* Ask a running child for a snapshot, unless a more urgent request is open. */
+void child_want_state(struct child *child, enum state_purpose purpose);
 
-/* --- manifests.c: the SSTables of each child. Only children.c calls these functions. */
+/* --- manifests.c: the SSTables of each child. Only children.c and snapshot_streams.c call these functions. */
 /* Show the process child->tables.manifest, before it restores its snapshot. */
 void child_tables_start(struct child *child);
 /* Keep the child's manifest up to date. With is_flush_over, also tell the runner whether its flush is in force. Returns

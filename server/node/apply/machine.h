@@ -112,6 +112,8 @@ void node_queries_rewind(struct apply *apply);
 /* The state machine failed in query(), so the oldest open query fails. false = the state machine had no query. */
 bool node_queries_fail_oldest(struct apply *apply, struct machine_fault fault);
 
+/* The owner has finished with the answers that it passed in child->channel. */
+void child_answers_release(struct child *child);
 /* Whether the state machine has published answers that the next iteration will hand out. */
 bool node_answers_wait(struct apply *apply);
 /* If this is the reply to a skipped command, replace its binary body with readable text, stored in `why` (U12). */
