@@ -1,14 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* internal.h - the private parts of a runner. Only these files include this header, and a hostile state machine of
  * the tests.
- *   runner.c     applies entries, answers queries, publishes hashes
- *   calls.c      serves the calls of the state machine's service
- *   events.c     passes events and commands to the node, for watchers
- *   profile.c    counts and times calls by method
- *   readers.c    defers long queries, and passes on the answers of their readers
- *   row_counts.c counts the rows of a managed state in a dry run
- *   snapshot.c   freezes, writes and restores the state
- *   tables.c     takes manifests, stalls writes, reports unreadable SSTables */
+ *   runner.c          applies entries, publishes hashes
+ *   board.c           publishes the current call, log lines, metrics and a fault
+ *   calls.c           serves the calls of the state machine's service
+ *   dry_run_checks.c  examines the restored state in a dry run
+ *   events.c          passes events and commands to the node, for watchers
+ *   profile.c         counts and times calls by method
+ *   queries.c         runs queries, and publishes their answers
+ *   readers.c         defers long queries, and passes on the answers of their readers
+ *   row_counts.c      counts the rows of a managed state in a dry run
+ *   snapshot.c        freezes, writes and restores the state
+ *   tables.c          takes manifests, stalls writes, reports unreadable SSTables */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
 
@@ -245,20 +248,69 @@ static inline uint64_t runner_clock_ns(const struct runner *runner)
     return runner->env.now_ns != NULL ? runner->env.now_ns(runner->env.context) : 0;
 }
 
-/* runner.c */
+/* release: pairs with the loads in channel_status_read() */
+static inline void board_set(_Atomic uint64_t *word, uint64_t value)
+{
+    atomic_store_explicit(word, value, memory_order_release);
+}
+
+/* Increment a counter that only this thread writes. */
+static inline void board_count(_Atomic uint64_t *counter)
+{
+    board_set(counter, atomic_load_explicit(counter, memory_order_relaxed) + 1);
+}
+
+/* Set flags on the board, and make sure that the node is woken to see them. */
+static inline void board_flag(struct runner *runner, unsigned flags)
+{
+    runner->board->flags |= flags;
+    runner->unannounced++;
+}
+
+/* Whether the runner has reached the position that a debugger set with runner_pause_at(). */
+static inline bool is_at_pause(const struct runner *runner)
+{
+    return runner->run.cursor.position == runner->pause_position && runner->run.in_entry;
+}
+
+/* Whether the state reflects only some commands of an entry. Queries must wait in that case, because the state
+ * corresponds to no log index (H1). A debugger's pause is exempt, since its purpose is to inspect such a state. */
+static inline bool is_within_entry(const struct runner *runner)
+{
+    const struct run *run = &runner->run;
+    if (run->in_entry) return run->cursor.position != run->header.first_position && !is_at_pause(runner);
+
+    /* The restored snapshot may end in the middle of an entry that this runner has not entered yet. */
+    return runner->setup.first_position > runner->base.next_position;
+}
+
+/* board.c */
 void runner_log(struct runner *runner, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* Record on the board which function of the state machine is about to be called, or CALL_NONE after it has returned.
  * The node uses this to time out a call that hangs, and to attribute a crash. */
 void runner_enter(struct runner *runner, enum machine_call call);
 
-/* The state machine's hash; zero if hash() is not called. */
-struct lockstep_hash runner_state_hash(struct runner *runner);
-
 /* Report a fault to the node, and stop applying and answering (H4). This function returns, so callers must check
  * runner->stopped. Only the first fault is reported. */
 void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why);
 
+/* Send a line to the node's log. If the queue is full, the line is dropped, so that logging never blocks the state
+ * machine. */
+void machine_log(void *context, const char *line);
+
+/* Implements lockstep_host.metric. Only the first invalid metric is logged, because a state machine may repeat the
+ * mistake with every command. */
+void machine_metric(void *context, const char *name, const char *type, uint64_t value);
+
+/* Tell the node's watchdog that a long call is still making progress. */
+void machine_progress(void *context);
+
+/* runner.c */
+/* The state machine's hash; zero if hash() is not called. */
+struct lockstep_hash runner_state_hash(struct runner *runner);
+
+/* queries.c; for the state machine thread */
 /* Answer queries until the count or time limit is reached, a query is interrupted, or a response needs another chunk.
  * true = work may remain. */
 bool runner_answer_queries(struct runner *runner);
@@ -266,6 +318,12 @@ bool runner_answer_queries(struct runner *runner);
 /* Pass a chunk or the end of a deferred query's answer to the node. query_ns: 0 = not known. false = there is no space
  * yet, and the node wakes this thread later. */
 bool runner_answer_deferred(struct runner *runner, uint32_t tag, const struct reply *reply, uint64_t query_ns);
+
+/* Send the next chunk of the large response that was set aside, and return whether one was sent. */
+bool large_step_pass_chunk(struct runner *runner);
+
+/* Serve the deferred queries. A fork takes milliseconds, so the answers of the last run are announced first. */
+bool deferred_serve_some(struct runner *runner);
 
 /* readers.c; for the state machine thread */
 /* `should_return` of runner->services. Any thread. */
@@ -352,6 +410,11 @@ static inline void profile_counter_add(_Atomic uint64_t *counter, uint64_t amoun
 {
     atomic_store_explicit(counter, atomic_load_explicit(counter, memory_order_relaxed) + amount, memory_order_relaxed);
 }
+
+/* dry_run_checks.c; for the state machine thread */
+/* Do the next part of what the leader's dry run wants to know, and return whether more remains. The counts come first,
+ * because the operator may have to confirm them. */
+bool runner_examine_state(struct runner *runner);
 
 /* row_counts.c; for the state machine thread */
 /* Count further rows into channel.row_counts. Returns whether any remain. */

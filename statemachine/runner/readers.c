@@ -23,8 +23,6 @@
 #include "base/text.h"
 #include "statemachine/runner/internal.h"
 
-_Thread_local const struct runner *runner_in_query;
-
 enum deferred_state { DEFERRED_WAITING, DEFERRED_RUNNING, DEFERRED_ENDED };
 
 /* The parts of a runner that a reader replaces. */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runner.c - the runner's main loop: applies committed entries to the state machine, and answers queries.
+/* runner.c - the runner's main loop: applies committed entries to the state machine.
  *
  * The node puts committed entries into the inbox, a queue in shared memory. The runner reads the commands of each
  * entry in place, filters out duplicates, and hands the rest to the state machine. Replies go back through the queue
@@ -28,17 +28,14 @@
  *   - before a command, permanently, if the state machine has allocated too much in this entry.
  *
  * The rules H and E are defined in statemachine/README.md, and X, D and U in server/node/apply/README.md. */
-#include <errno.h>
 #include <inttypes.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include <xxhash.h>
 
-#include "proto/api/pb.h"
-#include "statemachine/runner/internal.h"
+#include "statemachine/runner/answers.h"
 
 static_assert((int)LOCKSTEP_TICK == COMMAND_TICK && (int)LOCKSTEP_TICK_AFTER_SKIP == COMMAND_TICK_AFTER_SKIP,
               "the machine sees the kinds of the log");
@@ -46,92 +43,9 @@ static_assert(LOCKSTEP_SECRET_BYTES == CONFIGURATION_SECRET_BYTES, "the machine 
 
 /* --- published values --- */
 
-/* release: pairs with the loads in channel_status_read() */
-static void board_set(_Atomic uint64_t *word, uint64_t value)
-{
-    atomic_store_explicit(word, value, memory_order_release);
-}
-
-/* Increment a counter that only this thread writes. */
-static void board_count(_Atomic uint64_t *counter)
-{
-    board_set(counter, atomic_load_explicit(counter, memory_order_relaxed) + 1);
-}
-
-/* Set flags on the board, and make sure that the node is woken to see them. */
-static void board_flag(struct runner *runner, unsigned flags)
-{
-    runner->board->flags |= flags;
-    runner->unannounced++;
-}
-
-/* Send a line to the node's log. If the queue is full, the line is dropped, so that logging never blocks the state
- * machine. */
-static void machine_log(void *context, const char *line)
-{
-    struct runner *runner = context;
-    const struct line_origin origin = {runner->board->call, runner->board->call_position};
-
-    /* An interrupted query works on partial data, so its complaints would mislead. */
-    if (runner_in_query == runner && runner->readers.is_interrupted) return;
-
-    char record[CHANNEL_TEXT_BYTES_MAX + sizeof origin];
-    const size_t text_bytes = strnlen(line, CHANNEL_TEXT_BYTES_MAX - 1);
-    memcpy(record, line, text_bytes);
-    record[text_bytes] = 0;
-    memcpy(record + text_bytes + 1, &origin, sizeof origin);
-
-    pthread_mutex_lock(&runner->lines_lock);
-    (void)mailbox_put(&runner->channel.lines, RECORD_LINE, record, text_bytes + 1 + sizeof origin);
-    pthread_mutex_unlock(&runner->lines_lock);
-    runner->env.wake_node(runner->env.context);
-}
-
-void runner_log(struct runner *runner, const char *format, ...)
-{
-    char line[CHANNEL_TEXT_BYTES_MAX];
-    va_list arguments;
-
-    va_start(arguments, format);
-    vsnprintf(line, sizeof line, format, arguments);
-    va_end(arguments);
-
-    machine_log(runner, line);
-}
-
-/* Implements lockstep_host.metric. Only the first invalid metric is logged, because a state machine may repeat the
- * mistake with every command. */
-static void machine_metric(void *context, const char *name, const char *type, uint64_t value)
-{
-    struct runner *runner = context;
-    if (metrics_set(runner->channel.metrics, name, type, value) || runner->has_refused_metric) return;
-
-    runner->has_refused_metric = true;
-    runner_log(runner,
-               "the metric \"%.64s\" of type \"%.64s\" is not shown: use up to 31 of a-z A-Z 0-9 _, and at most %d "
-               "pairs of name and type",
-               name != NULL ? name : "NULL", type != NULL ? type : "NULL", METRICS_MAX);
-}
-
-/* Tell the node's watchdog that a long call is still making progress. */
-static void machine_progress(void *context)
-{
-    board_count(&((struct runner *)context)->board->call_progress);
-}
-
 static uint64_t machine_cluster_id(void *context)
 {
     return ((struct runner *)context)->cluster_id;
-}
-
-void runner_enter(struct runner *runner, enum machine_call call)
-{
-    board_count(&runner->board->call_number);
-    board_set(&runner->board->call, call);
-
-    /* After a fault, errno == ENOMEM is taken as a sign that the state machine ran out of memory. Clear errno, so
-     * that an allocation that failed in an earlier call is not blamed (X11). */
-    errno = 0;
 }
 
 struct lockstep_hash runner_state_hash(struct runner *runner)
@@ -181,19 +95,6 @@ static void runner_publish_due(struct runner *runner)
 
     if (runner->runtime->publish_shards != NULL)
         runner->runtime->publish_shards(runner->machine, &runner->board->shards, runner->board->served_epochs);
-}
-
-void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why)
-{
-    /* Keep the first fault. Later ones are usually consequences, such as apply() returning early after an invalid
-     * answer. */
-    if (runner->stopped) return;
-    runner->stopped = true;
-
-    if (cause == CAUSE_FATAL || cause == CAUSE_RETURNED)
-        runner->board->out_of_memory = detail == LOCKSTEP_ENOMEM || errno == ENOMEM;
-    channel_fail(runner->board, cause, detail, why);
-    runner->env.wake_node(runner->env.context);
 }
 
 /* --- entries --- */
@@ -408,38 +309,6 @@ static void fold_reply(struct runner *runner, int32_t code, const void *bytes, s
     runner->reply_hash.low = (sum ^ sum >> 29) * UINT64_C(0xbf58476d1ce4e5b9);
 }
 
-/* Wake the node, so that it picks up the answers and status changes since the last wake-up. */
-static void runner_wake_node(struct runner *runner)
-{
-    runner->unannounced = 0;
-    runner->env.wake_node(runner->env.context);
-}
-
-/* Publish the claimed record in `answers`. Wake-ups are batched: the node is woken after ANSWERS_A_WAKE answers, and
- * otherwise at the end of runner_work(). */
-static void push_answer(struct runner *runner, uint32_t type, size_t bytes)
-{
-    mailbox_publish(&runner->channel.answers, type, bytes);
-    if (++runner->unannounced >= ANSWERS_A_WAKE) runner_wake_node(runner);
-}
-
-/* Encode an answer at `place`, and return the encoded size. `command` is NULL if the answer is for a query. A
- * query's reply is already in place and is not copied again. */
-static size_t answer_write(uint8_t *place, const struct reply *reply, const struct lockstep_command *command)
-{
-    struct answer_record record = {.copy_position = command != NULL ? command->position : 0,
-                                   .index = reply->index,
-                                   .position = reply->position,
-                                   .code = reply->code,
-                                   .error = (int16_t)reply->error};
-
-    uint8_t *body = place + sizeof record;
-    if (reply->body_bytes > 0 && reply->body != body) memcpy(body, reply->body, reply->body_bytes);
-
-    memcpy(place, &record, sizeof record);
-    return sizeof record + reply->body_bytes;
-}
-
 /* Answer the current command. The node sees the answer after publish_command(). */
 static void answer_command(struct runner *runner, const struct reply *answer)
 {
@@ -469,16 +338,6 @@ static bool command_admit_key(struct runner *runner, struct reply *ret)
      * ignores the order. */
     const uint64_t hash = key_call_hash(command->payload, command->payload_bytes);
     return sessions_judge_key(runner->sessions, id, &hash, sizeof hash, ret);
-}
-
-/* Check an answer against the contract in lockstep/machine.h. Returns a description of the violation, or NULL. */
-static const char *answer_fault(enum lockstep_outcome outcome, int32_t code, const void *bytes, size_t bytes_count)
-{
-    if (bytes_count > LOCKSTEP_REPLY_BYTES_MAX) return "the limit is 2 MiB";
-    if (bytes == NULL && bytes_count > 0) return "its reply is NULL, but has a length";
-    if (outcome == LOCKSTEP_OK && code != 0) return "it answered OK with a code";
-    if (outcome == LOCKSTEP_REJECT && code <= 0) return "it answered REJECT without a code above 0";
-    return NULL;
 }
 
 /* Implements lockstep_replies.answer during apply(). The answer is stored for retries and mixed into the reply hash,
@@ -579,22 +438,6 @@ static void open_session(struct runner *runner, struct reply *ret)
     if (ret->error != 0) return;
     ret->body = (const uint8_t *)&command->session;
     ret->body_bytes = sizeof command->session;
-}
-
-/* Check that the state machine can handle this kind of request. Every kind except COMMAND_MACHINE is a built-in
- * method, which only the managed and entity runtimes implement. Returns false, with the rejection in *ret, for a
- * plugin without a runtime. */
-static bool runner_supports_kind(struct runner *runner, uint64_t kind, struct reply *ret)
-{
-    if (kind == COMMAND_MACHINE || runner->runtime->answer != NULL) return true;
-
-    const char *end =
-        pb_write(runner->refusal, &(struct pb_error){.code = LOCKSTEP_NO_METHOD, .message = slice_of(RUNTIME_PLAIN)});
-    ret->error = 0;
-    ret->code = LOCKSTEP_NO_METHOD;
-    ret->body = (const uint8_t *)runner->refusal;
-    ret->body_bytes = (size_t)(end - runner->refusal);
-    return false;
 }
 
 /* Build the answer to a command that the cluster skips because it made the state machine fail. The body describes
@@ -810,12 +653,6 @@ static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *
 
 /* --- one step --- */
 
-/* Whether the runner has reached the position that a debugger set with runner_pause_at(). */
-static bool is_at_pause(const struct runner *runner)
-{
-    return runner->run.cursor.position == runner->pause_position && runner->run.in_entry;
-}
-
 /* Whether the inbox holds an entry that the runner may apply now. */
 static bool has_entries(struct runner *runner)
 {
@@ -878,249 +715,6 @@ static void apply_run(struct runner *runner)
         runner_memtable_publish(runner); /* the node decides on a spill as soon as it sees the flag */
         board_flag(runner, RUNNER_AT_END);
     }
-}
-
-/* Implements lockstep_replies.answer during a query. A query changes no state, so an invalid answer fails only the
- * query. */
-static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
-                         const void *bytes, size_t bytes_count)
-{
-    struct query_run *query = (struct query_run *)(void *)replies;
-    if (query->answered || (outcome != LOCKSTEP_OK && outcome != LOCKSTEP_REJECT) ||
-        answer_fault(outcome, code, bytes, bytes_count) != NULL) {
-        query->failed = true;
-        return;
-    }
-
-    query->answered = true;
-    query->code = code;
-    query->reply_bytes = bytes_count;
-    if (bytes_count > 0) memcpy(query->answer + sizeof(struct answer_record), bytes, bytes_count);
-}
-
-/* Replace the position in a ShowResponse, and return the new size. A runtime never sees session commands, so its own
- * position may be older than the retained event history (SV19). */
-static size_t show_response_set_position(uint8_t *response, size_t bytes, log_position position)
-{
-    enum { POSITION_FIELD = 2 };
-    const struct pb_show_response part = {.position = position};
-    struct lockstep_wire wire = lockstep_wire_of(response, bytes);
-    struct lockstep_wire_field field;
-    uint8_t *end = response;
-    if (bytes + pb_bytes(&part) > LOCKSTEP_REPLY_BYTES_MAX) return bytes;
-
-    /* Remove the old position by moving the other fields together, then append the new one. */
-    for (const uint8_t *at = wire.at; lockstep_wire_next(&wire, &field) == 1; at = wire.at) {
-        if (field.number == POSITION_FIELD) continue;
-
-        const size_t field_bytes = (size_t)(wire.at - at);
-        memmove(end, at, field_bytes);
-        end += field_bytes;
-    }
-
-    return (size_t)(pb_write((char *)end, &part) - (char *)response);
-}
-
-/* Run a query. The state machine's reply is written directly to its place in the queue. */
-static void run_query(struct runner *runner, const struct query_record *record, const uint8_t *bytes, size_t count,
-                      uint8_t *place, struct reply *ret)
-{
-    struct query_run *query = &runner->query;
-    *query = (struct query_run){
-        .interface = {.size = sizeof query->interface, .answer = query_answer, .client = record->client},
-        .answer = place};
-    ret->error = LOCKSTEP_EINVAL;
-    if (!runner_supports_kind(runner, record->kind, ret)) {
-        ret->body = memcpy(place + sizeof(struct answer_record), ret->body, ret->body_bytes);
-        return;
-    }
-
-    if (runner->table.query == NULL) return;
-    runner_enter(runner, CALL_QUERY);
-    int rc = record->kind == COMMAND_MACHINE
-                 ? runner->table.query(runner->machine, bytes, count, &query->interface)
-                 : runner->runtime->answer(runner->machine, (uint32_t)record->kind, bytes, count, &query->interface);
-    runner_enter(runner, CALL_NONE);
-    if (runner->readers.is_interrupted) return;
-
-    board_count(&runner->board->queries_run);
-    if (rc != 0 || !query->answered || query->failed) {
-        runner_profile_answer(runner, (uint32_t)record->kind, ret->error,
-                              slice_of("query() has failed, or has given no valid answer"));
-        return;
-    }
-
-    ret->error = 0;
-    ret->code = query->code;
-    ret->position = runner->base.index != 0 ? runner->base.next_position - 1 : 0;
-    ret->body = place + sizeof(struct answer_record);
-    ret->body_bytes = query->reply_bytes;
-    runner_profile_answer(runner, (uint32_t)record->kind, ret->code, slice_of_bytes(ret->body, ret->body_bytes));
-
-    if (record->kind == KIND_SHOW && ret->code == 0)
-        ret->body_bytes =
-            show_response_set_position(place + sizeof(struct answer_record), ret->body_bytes, ret->position);
-}
-
-/* Whether the state reflects only some commands of an entry. Queries must wait in that case, because the state
- * corresponds to no log index (H1). A debugger's pause is exempt, since its purpose is to inspect such a state. */
-static bool is_within_entry(const struct runner *runner)
-{
-    const struct run *run = &runner->run;
-    if (run->in_entry) return run->cursor.position != run->header.first_position && !is_at_pause(runner);
-
-    /* The restored snapshot may end in the middle of an entry that this runner has not entered yet. */
-    return runner->setup.first_position > runner->base.next_position;
-}
-
-/* Append the duration of a query to its answer, which has the size `bytes`. Returns the new size. */
-static size_t answer_add_duration(uint8_t *place, size_t bytes, uint64_t query_ns)
-{
-    const uint16_t added = sizeof query_ns;
-    memcpy(place + offsetof(struct answer_record, duration_bytes), &added, sizeof added);
-    memcpy(place + bytes, &query_ns, added);
-    return bytes + added;
-}
-
-static uint32_t deferred_record_type(uint32_t tag, const struct reply *reply)
-{
-    return (reply->is_partial ? RECORD_DEFERRED_CHUNK : RECORD_DEFERRED_END) | tag << RECORD_TAG_SHIFT;
-}
-
-/* Take the oldest query from the queue and run it. Returns false if there is none, or if it must wait for more
- * entries to be applied or for space in `answers`.
- *
- * *ret_place is the space that was claimed for the answer. A plain query leaves its result in *ret. A service call
- * leaves its output in runner->step instead, for the caller to send in chunks. */
-static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct reply *ret, uint64_t *ret_began_ns)
-{
-    struct mailbox_record record;
-    struct query_record query;
-    if (!mailbox_peek(&runner->channel.queries, &record)) return false;
-    memcpy(&query, record.bytes, sizeof query);
-
-    /* A parked runner will never reach min_index, so the query fails instead of blocking the queue. */
-    bool reached = query.min_index <= runner->base.index;
-    if (is_within_entry(runner) || (!reached && !runner->parked)) return false;
-    *ret_place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
-    if (*ret_place == NULL) return false;
-
-    *ret_began_ns = runner->profile.span_ns; /* the end of the previous query, which saves reading the clock */
-    runner->readers.began_ns = *ret_began_ns;
-    runner->readers.tag = query.tag % CHANNEL_TAGS_MAX;
-    runner->readers.poll_count = 0;
-    runner->readers.is_interrupted = false;
-    runner_in_query = runner;
-
-    /* Do not spend time on a query that the client has already abandoned. */
-    if (!reached || runner->board->abandoned[query.tag % CHANNEL_TAGS_MAX])
-        ret->error = LOCKSTEP_EUNAVAILABLE;
-    else if (query.kind == COMMAND_CALL)
-        runner_step_run(runner, query.client, record.bytes + sizeof query, record.count - sizeof query);
-    else
-        run_query(runner, &query, record.bytes + sizeof query, record.count - sizeof query, *ret_place, ret);
-
-    runner_in_query = NULL;
-    if (runner->readers.is_interrupted) *ret = runner_readers_defer(runner, record);
-
-    mailbox_pass(&runner->channel.queries);
-    (void)mailbox_release(&runner->channel.queries); /* the answer wakes the node anyway */
-    return true;
-}
-
-/* Publish one record in `answers`: the next chunk of a pending service call, or else the answer to the oldest query.
- * Returns false if nothing can be published now. */
-static bool query_publish_next(struct runner *runner)
-{
-    struct reply reply = {.index = runner->base.index};
-    uint64_t began_ns = 0;
-    uint8_t *place = NULL;
-    if (runner->board->paused_index != 0) return false;
-
-    if (runner->step.is_pending)
-        place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
-    else if (!query_take_next(runner, &place, &reply, &began_ns))
-        return false;
-
-    /* A query that has met an unreadable SSTable has a wrong result. */
-    if (place == NULL || runner->stopped) return false;
-
-    uint32_t type = RECORD_QUERIED;
-    if (runner->step.is_pending) {
-        runner_step_take_chunk(&runner->step, place + sizeof(struct answer_record), &reply);
-        board_count(&runner->board->queries_run);
-        if (reply.is_partial)
-            type = runner_step_set_aside(runner) ? deferred_record_type(runner->readers.tag, &reply) : RECORD_CHUNK;
-    } else if (reply.is_partial) { /* the query waits for a reader, which will report the duration */
-        type = deferred_record_type(runner->readers.tag, &reply);
-        began_ns = 0;
-    }
-
-    size_t bytes = answer_write(place, &reply, NULL);
-    const uint64_t now_ns = runner_clock_ns(runner);
-    runner_profile_end_span(runner, now_ns);
-    if (began_ns != 0) bytes = answer_add_duration(place, bytes, now_ns - began_ns);
-    push_answer(runner, type, bytes);
-    return true;
-}
-
-/* Claim space for the answer to a deferred query; NULL = not now. A chunk gets space only while `answers` is nearly
- * empty, so that small answers never queue up after many megabytes of chunks. */
-static uint8_t *deferred_claim_answer(struct runner *runner, bool is_chunk)
-{
-    struct mailbox *answers = &runner->channel.answers;
-    if (runner->board->paused_index != 0) return NULL;
-    if (is_chunk && !mailbox_holds_at_most(answers, 2 * STEP_CHUNK_BYTES_MAX)) return NULL;
-
-    return mailbox_claim(answers, ANSWER_BYTES_MAX);
-}
-
-bool runner_answer_deferred(struct runner *runner, uint32_t tag, const struct reply *reply, uint64_t query_ns)
-{
-    uint8_t *place = deferred_claim_answer(runner, reply->is_partial);
-    if (place == NULL) return false;
-
-    size_t bytes = answer_write(place, reply, NULL);
-    if (query_ns != 0) bytes = answer_add_duration(place, bytes, query_ns);
-    push_answer(runner, deferred_record_type(tag, reply), bytes);
-
-    if (!reply->is_partial) board_count(&runner->board->queries_run);
-    return true;
-}
-
-/* Send the next chunk of the large response that was set aside, and return whether one was sent. */
-static bool large_step_pass_chunk(struct runner *runner)
-{
-    struct reply reply;
-    uint8_t *place = deferred_claim_answer(runner, true);
-    if (place == NULL) return false;
-
-    runner_step_take_chunk(&runner->large_step, place + sizeof(struct answer_record), &reply);
-    push_answer(runner, deferred_record_type(runner->large_step.tag, &reply), answer_write(place, &reply, NULL));
-    return true;
-}
-
-/* Queries and commands share this thread, so without the limits a stream of slow queries would starve commands. */
-bool runner_answer_queries(struct runner *runner)
-{
-    const uint64_t began_ns = runner_clock_ns(runner);
-    runner_profile_resume(runner, true, began_ns);
-
-    for (unsigned count = 1; query_publish_next(runner); count++) {
-        if (runner->readers.is_interrupted) return true;
-        if (count == QUERIES_A_STEP_MAX || runner->step.is_pending || runner->profile.span_ns - began_ns >= RUN_NS)
-            return true;
-    }
-    return false;
-}
-
-/* Serve the deferred queries. A fork takes milliseconds, so the answers of the last run are announced first. */
-static bool deferred_serve_some(struct runner *runner)
-{
-    if (runner->unannounced > 0) runner_wake_node(runner);
-
-    const bool may_start = !is_within_entry(runner) && runner->board->paused_index == 0;
-    return runner_readers_step(runner, may_start);
 }
 
 /* Open the state machine, and restore the snapshot as soon as the node has sent enough of it. Called repeatedly
@@ -1202,50 +796,6 @@ static void runner_describe_application(struct runner *runner)
     runner->unannounced++;
 }
 
-/* Let the runtime check the next rows, and return whether any remain (BG5). Each step is a call of its own, so
- * neither the call timeout nor the memory limit depends on the number of rows. */
-static bool runner_check_rows(struct runner *runner)
-{
-    struct runtime_check *check = &runner->check;
-    struct channel_board *board = runner->board;
-    if (check->is_complete) return false;
-
-    if (runner->runtime->check_rows != NULL) {
-        runner_enter(runner, CALL_RESTORE);
-        const int rc = runner->runtime->check_rows(runner->machine, check);
-        if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, check->text);
-        runner_enter(runner, CALL_NONE);
-    } else {
-        check->is_complete = true;
-    }
-    if (runner->stopped) return false;
-
-    board_set(&board->checked_rows, check->done);
-    board_set(&board->check_total, check->total);
-    if (!check->is_complete) return true;
-
-    snprintf(board->check_warning, sizeof board->check_warning, "%s", check->text);
-    board_flag(runner, RUNNER_CHECKED);
-    return false;
-}
-
-/* Do the next part of what the leader's dry run wants to know, and return whether more remains. The counts come first,
- * because the operator may have to confirm them. */
-static bool runner_examine_state(struct runner *runner)
-{
-    if (runner->board->counts_wanted && (runner->board->flags & RUNNER_COUNTED) == 0) {
-        /* Unlike a query, this call may wait for a cold disk. */
-        runner_enter(runner, CALL_RESTORE);
-        const bool has_more = runner_count_rows(runner);
-        runner_enter(runner, CALL_NONE);
-
-        if (!has_more && !runner->stopped) board_flag(runner, RUNNER_COUNTED);
-        return true;
-    }
-
-    return runner->setup.checks_work && runner_check_rows(runner);
-}
-
 bool runner_work(struct runner *runner)
 {
     if (!runner->started && !runner->stopped) runner_start(runner);
@@ -1294,29 +844,6 @@ void *runner_machine(const struct runner *runner)
 struct channel *runner_channel(struct runner *runner)
 {
     return &runner->channel;
-}
-
-struct reply runner_ask(struct runner *runner, const struct query_record *query, const uint8_t *bytes, size_t count)
-{
-    static uint8_t place[ANSWER_BYTES_MAX];
-    struct step_run *step = &runner->step;
-    struct reply reply = {0};
-
-    if (query->kind != COMMAND_CALL) {
-        run_query(runner, query, bytes, count, place, &reply);
-        if (query->kind == KIND_SHOW && reply.error == 0 && reply.code == 0)
-            reply.body_bytes = show_response_set_position(place + sizeof(struct answer_record), reply.body_bytes, 0);
-        return reply;
-    }
-
-    runner_step_run(runner, query->client, bytes, count);
-    step->is_pending = false;
-
-    const struct lockstep_bytes body =
-        step->result.status != 0 ? step->result.text
-                                 : (struct lockstep_bytes){buffer_bytes(&step->responses), step->complete_bytes};
-    buffer_clear(&step->responses); /* the bytes stay until the next step */
-    return (struct reply){.code = step->result.status, .body = body.at, .body_bytes = body.count};
 }
 
 /* --- open and close --- */

@@ -1,0 +1,85 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* board.c - tells the node what the state machine is doing: its current call, its progress, its log lines and metrics,
+ * and a fault. The other files of the runner call this one, which calls none of them.
+ *
+ * Thread: the state machine thread. The snapshot writer may also log and report progress. */
+#include <errno.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "statemachine/runner/internal.h"
+
+_Thread_local const struct runner *runner_in_query;
+
+void machine_log(void *context, const char *line)
+{
+    struct runner *runner = context;
+    const struct line_origin origin = {runner->board->call, runner->board->call_position};
+
+    /* An interrupted query works on partial data, so its complaints would mislead. */
+    if (runner_in_query == runner && runner->readers.is_interrupted) return;
+
+    char record[CHANNEL_TEXT_BYTES_MAX + sizeof origin];
+    const size_t text_bytes = strnlen(line, CHANNEL_TEXT_BYTES_MAX - 1);
+    memcpy(record, line, text_bytes);
+    record[text_bytes] = 0;
+    memcpy(record + text_bytes + 1, &origin, sizeof origin);
+
+    pthread_mutex_lock(&runner->lines_lock);
+    (void)mailbox_put(&runner->channel.lines, RECORD_LINE, record, text_bytes + 1 + sizeof origin);
+    pthread_mutex_unlock(&runner->lines_lock);
+    runner->env.wake_node(runner->env.context);
+}
+
+void runner_log(struct runner *runner, const char *format, ...)
+{
+    char line[CHANNEL_TEXT_BYTES_MAX];
+    va_list arguments;
+
+    va_start(arguments, format);
+    vsnprintf(line, sizeof line, format, arguments);
+    va_end(arguments);
+
+    machine_log(runner, line);
+}
+
+void machine_metric(void *context, const char *name, const char *type, uint64_t value)
+{
+    struct runner *runner = context;
+    if (metrics_set(runner->channel.metrics, name, type, value) || runner->has_refused_metric) return;
+
+    runner->has_refused_metric = true;
+    runner_log(runner,
+               "the metric \"%.64s\" of type \"%.64s\" is not shown: use up to 31 of a-z A-Z 0-9 _, and at most %d "
+               "pairs of name and type",
+               name != NULL ? name : "NULL", type != NULL ? type : "NULL", METRICS_MAX);
+}
+
+void machine_progress(void *context)
+{
+    board_count(&((struct runner *)context)->board->call_progress);
+}
+
+void runner_enter(struct runner *runner, enum machine_call call)
+{
+    board_count(&runner->board->call_number);
+    board_set(&runner->board->call, call);
+
+    /* After a fault, errno == ENOMEM is taken as a sign that the state machine ran out of memory. Clear errno, so
+     * that an allocation that failed in an earlier call is not blamed (X11). */
+    errno = 0;
+}
+
+void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why)
+{
+    /* Keep the first fault. Later ones are usually consequences, such as apply() returning early after an invalid
+     * answer. */
+    if (runner->stopped) return;
+    runner->stopped = true;
+
+    if (cause == CAUSE_FATAL || cause == CAUSE_RETURNED)
+        runner->board->out_of_memory = detail == LOCKSTEP_ENOMEM || errno == ENOMEM;
+    channel_fail(runner->board, cause, detail, why);
+    runner->env.wake_node(runner->env.context);
+}

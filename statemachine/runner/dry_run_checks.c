@@ -1,0 +1,50 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* dry_run_checks.c - examines the restored state in the leader's dry run: counts its rows, and lets the runtime check
+ * them (BG5). The work is done in steps, one for each runner_work(), and the results are published on the board.
+ *
+ * Thread: the state machine thread. Owns: runner->check. */
+#include <stdio.h>
+
+#include "statemachine/runner/internal.h"
+
+/* Let the runtime check the next rows, and return whether any remain (BG5). Each step is a call of its own, so
+ * neither the call timeout nor the memory limit depends on the number of rows. */
+static bool runner_check_rows(struct runner *runner)
+{
+    struct runtime_check *check = &runner->check;
+    struct channel_board *board = runner->board;
+    if (check->is_complete) return false;
+
+    if (runner->runtime->check_rows != NULL) {
+        runner_enter(runner, CALL_RESTORE);
+        const int rc = runner->runtime->check_rows(runner->machine, check);
+        if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, check->text);
+        runner_enter(runner, CALL_NONE);
+    } else {
+        check->is_complete = true;
+    }
+    if (runner->stopped) return false;
+
+    board_set(&board->checked_rows, check->done);
+    board_set(&board->check_total, check->total);
+    if (!check->is_complete) return true;
+
+    snprintf(board->check_warning, sizeof board->check_warning, "%s", check->text);
+    board_flag(runner, RUNNER_CHECKED);
+    return false;
+}
+
+bool runner_examine_state(struct runner *runner)
+{
+    if (runner->board->counts_wanted && (runner->board->flags & RUNNER_COUNTED) == 0) {
+        /* Unlike a query, this call may wait for a cold disk. */
+        runner_enter(runner, CALL_RESTORE);
+        const bool has_more = runner_count_rows(runner);
+        runner_enter(runner, CALL_NONE);
+
+        if (!has_more && !runner->stopped) board_flag(runner, RUNNER_COUNTED);
+        return true;
+    }
+
+    return runner->setup.checks_work && runner_check_rows(runner);
+}

@@ -1,0 +1,267 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* queries.c - runs the queries that the node has queued, and publishes their answers.
+ *
+ * Queries run in the order of the mailbox `queries`, between two runs of commands, and never within an entry (H1). A
+ * plain query is answered here, and calls.c runs the call of a service. Later queries overtake only a "deferred" query:
+ * one that continues in a reader (readers.c), or whose response is large.
+ *
+ * Thread: the state machine thread. Owns: the runner's end of the mailbox `queries`. */
+#include <string.h>
+
+#include "proto/api/pb.h"
+#include "statemachine/runner/answers.h"
+
+/* Implements lockstep_replies.answer during a query. A query changes no state, so an invalid answer fails only the
+ * query. */
+static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
+                         const void *bytes, size_t bytes_count)
+{
+    struct query_run *query = (struct query_run *)(void *)replies;
+    if (query->answered || (outcome != LOCKSTEP_OK && outcome != LOCKSTEP_REJECT) ||
+        answer_fault(outcome, code, bytes, bytes_count) != NULL) {
+        query->failed = true;
+        return;
+    }
+
+    query->answered = true;
+    query->code = code;
+    query->reply_bytes = bytes_count;
+    if (bytes_count > 0) memcpy(query->answer + sizeof(struct answer_record), bytes, bytes_count);
+}
+
+/* Replace the position in a ShowResponse, and return the new size. A runtime never sees session commands, so its own
+ * position may be older than the retained event history (SV19). */
+static size_t show_response_set_position(uint8_t *response, size_t bytes, log_position position)
+{
+    enum { POSITION_FIELD = 2 };
+    const struct pb_show_response part = {.position = position};
+    struct lockstep_wire wire = lockstep_wire_of(response, bytes);
+    struct lockstep_wire_field field;
+    uint8_t *end = response;
+    if (bytes + pb_bytes(&part) > LOCKSTEP_REPLY_BYTES_MAX) return bytes;
+
+    /* Remove the old position by moving the other fields together, then append the new one. */
+    for (const uint8_t *at = wire.at; lockstep_wire_next(&wire, &field) == 1; at = wire.at) {
+        if (field.number == POSITION_FIELD) continue;
+
+        const size_t field_bytes = (size_t)(wire.at - at);
+        memmove(end, at, field_bytes);
+        end += field_bytes;
+    }
+
+    return (size_t)(pb_write((char *)end, &part) - (char *)response);
+}
+
+/* Run a query. The state machine's reply is written directly to its place in the queue. */
+static void run_query(struct runner *runner, const struct query_record *record, const uint8_t *bytes, size_t count,
+                      uint8_t *place, struct reply *ret)
+{
+    struct query_run *query = &runner->query;
+    *query = (struct query_run){
+        .interface = {.size = sizeof query->interface, .answer = query_answer, .client = record->client},
+        .answer = place};
+    ret->error = LOCKSTEP_EINVAL;
+    if (!runner_supports_kind(runner, record->kind, ret)) {
+        ret->body = memcpy(place + sizeof(struct answer_record), ret->body, ret->body_bytes);
+        return;
+    }
+
+    if (runner->table.query == NULL) return;
+    runner_enter(runner, CALL_QUERY);
+    int rc = record->kind == COMMAND_MACHINE
+                 ? runner->table.query(runner->machine, bytes, count, &query->interface)
+                 : runner->runtime->answer(runner->machine, (uint32_t)record->kind, bytes, count, &query->interface);
+    runner_enter(runner, CALL_NONE);
+    if (runner->readers.is_interrupted) return;
+
+    board_count(&runner->board->queries_run);
+    if (rc != 0 || !query->answered || query->failed) {
+        runner_profile_answer(runner, (uint32_t)record->kind, ret->error,
+                              slice_of("query() has failed, or has given no valid answer"));
+        return;
+    }
+
+    ret->error = 0;
+    ret->code = query->code;
+    ret->position = runner->base.index != 0 ? runner->base.next_position - 1 : 0;
+    ret->body = place + sizeof(struct answer_record);
+    ret->body_bytes = query->reply_bytes;
+    runner_profile_answer(runner, (uint32_t)record->kind, ret->code, slice_of_bytes(ret->body, ret->body_bytes));
+
+    if (record->kind == KIND_SHOW && ret->code == 0)
+        ret->body_bytes =
+            show_response_set_position(place + sizeof(struct answer_record), ret->body_bytes, ret->position);
+}
+
+/* Append the duration of a query to its answer, which has the size `bytes`. Returns the new size. */
+static size_t answer_add_duration(uint8_t *place, size_t bytes, uint64_t query_ns)
+{
+    const uint16_t added = sizeof query_ns;
+    memcpy(place + offsetof(struct answer_record, duration_bytes), &added, sizeof added);
+    memcpy(place + bytes, &query_ns, added);
+    return bytes + added;
+}
+
+static uint32_t deferred_record_type(uint32_t tag, const struct reply *reply)
+{
+    return (reply->is_partial ? RECORD_DEFERRED_CHUNK : RECORD_DEFERRED_END) | tag << RECORD_TAG_SHIFT;
+}
+
+/* Take the oldest query from the queue and run it. Returns false if there is none, or if it must wait for more
+ * entries to be applied or for space in `answers`.
+ *
+ * *ret_place is the space that was claimed for the answer. A plain query leaves its result in *ret. A service call
+ * leaves its output in runner->step instead, for the caller to send in chunks. */
+static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct reply *ret, uint64_t *ret_began_ns)
+{
+    struct mailbox_record record;
+    struct query_record query;
+    if (!mailbox_peek(&runner->channel.queries, &record)) return false;
+    memcpy(&query, record.bytes, sizeof query);
+
+    /* A parked runner will never reach min_index, so the query fails instead of blocking the queue. */
+    bool reached = query.min_index <= runner->base.index;
+    if (is_within_entry(runner) || (!reached && !runner->parked)) return false;
+    *ret_place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
+    if (*ret_place == NULL) return false;
+
+    *ret_began_ns = runner->profile.span_ns; /* the end of the previous query, which saves reading the clock */
+    runner->readers.began_ns = *ret_began_ns;
+    runner->readers.tag = query.tag % CHANNEL_TAGS_MAX;
+    runner->readers.poll_count = 0;
+    runner->readers.is_interrupted = false;
+    runner_in_query = runner;
+
+    /* Do not spend time on a query that the client has already abandoned. */
+    if (!reached || runner->board->abandoned[query.tag % CHANNEL_TAGS_MAX])
+        ret->error = LOCKSTEP_EUNAVAILABLE;
+    else if (query.kind == COMMAND_CALL)
+        runner_step_run(runner, query.client, record.bytes + sizeof query, record.count - sizeof query);
+    else
+        run_query(runner, &query, record.bytes + sizeof query, record.count - sizeof query, *ret_place, ret);
+
+    runner_in_query = NULL;
+    if (runner->readers.is_interrupted) *ret = runner_readers_defer(runner, record);
+
+    mailbox_pass(&runner->channel.queries);
+    (void)mailbox_release(&runner->channel.queries); /* the answer wakes the node anyway */
+    return true;
+}
+
+/* Publish one record in `answers`: the next chunk of a pending service call, or else the answer to the oldest query.
+ * Returns false if nothing can be published now. */
+static bool query_publish_next(struct runner *runner)
+{
+    struct reply reply = {.index = runner->base.index};
+    uint64_t began_ns = 0;
+    uint8_t *place = NULL;
+    if (runner->board->paused_index != 0) return false;
+
+    if (runner->step.is_pending)
+        place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
+    else if (!query_take_next(runner, &place, &reply, &began_ns))
+        return false;
+
+    /* A query that has met an unreadable SSTable has a wrong result. */
+    if (place == NULL || runner->stopped) return false;
+
+    uint32_t type = RECORD_QUERIED;
+    if (runner->step.is_pending) {
+        runner_step_take_chunk(&runner->step, place + sizeof(struct answer_record), &reply);
+        board_count(&runner->board->queries_run);
+        if (reply.is_partial)
+            type = runner_step_set_aside(runner) ? deferred_record_type(runner->readers.tag, &reply) : RECORD_CHUNK;
+    } else if (reply.is_partial) { /* the query waits for a reader, which will report the duration */
+        type = deferred_record_type(runner->readers.tag, &reply);
+        began_ns = 0;
+    }
+
+    size_t bytes = answer_write(place, &reply, NULL);
+    const uint64_t now_ns = runner_clock_ns(runner);
+    runner_profile_end_span(runner, now_ns);
+    if (began_ns != 0) bytes = answer_add_duration(place, bytes, now_ns - began_ns);
+    push_answer(runner, type, bytes);
+    return true;
+}
+
+/* Claim space for the answer to a deferred query; NULL = not now. A chunk gets space only while `answers` is nearly
+ * empty, so that small answers never queue up after many megabytes of chunks. */
+static uint8_t *deferred_claim_answer(struct runner *runner, bool is_chunk)
+{
+    struct mailbox *answers = &runner->channel.answers;
+    if (runner->board->paused_index != 0) return NULL;
+    if (is_chunk && !mailbox_holds_at_most(answers, 2 * STEP_CHUNK_BYTES_MAX)) return NULL;
+
+    return mailbox_claim(answers, ANSWER_BYTES_MAX);
+}
+
+bool runner_answer_deferred(struct runner *runner, uint32_t tag, const struct reply *reply, uint64_t query_ns)
+{
+    uint8_t *place = deferred_claim_answer(runner, reply->is_partial);
+    if (place == NULL) return false;
+
+    size_t bytes = answer_write(place, reply, NULL);
+    if (query_ns != 0) bytes = answer_add_duration(place, bytes, query_ns);
+    push_answer(runner, deferred_record_type(tag, reply), bytes);
+
+    if (!reply->is_partial) board_count(&runner->board->queries_run);
+    return true;
+}
+
+bool large_step_pass_chunk(struct runner *runner)
+{
+    struct reply reply;
+    uint8_t *place = deferred_claim_answer(runner, true);
+    if (place == NULL) return false;
+
+    runner_step_take_chunk(&runner->large_step, place + sizeof(struct answer_record), &reply);
+    push_answer(runner, deferred_record_type(runner->large_step.tag, &reply), answer_write(place, &reply, NULL));
+    return true;
+}
+
+/* Queries and commands share this thread, so without the limits a stream of slow queries would starve commands. */
+bool runner_answer_queries(struct runner *runner)
+{
+    const uint64_t began_ns = runner_clock_ns(runner);
+    runner_profile_resume(runner, true, began_ns);
+
+    for (unsigned count = 1; query_publish_next(runner); count++) {
+        if (runner->readers.is_interrupted) return true;
+        if (count == QUERIES_A_STEP_MAX || runner->step.is_pending || runner->profile.span_ns - began_ns >= RUN_NS)
+            return true;
+    }
+    return false;
+}
+
+bool deferred_serve_some(struct runner *runner)
+{
+    if (runner->unannounced > 0) runner_wake_node(runner);
+
+    const bool may_start = !is_within_entry(runner) && runner->board->paused_index == 0;
+    return runner_readers_step(runner, may_start);
+}
+
+/* --- for a debugger --- */
+
+struct reply runner_ask(struct runner *runner, const struct query_record *query, const uint8_t *bytes, size_t count)
+{
+    static uint8_t place[ANSWER_BYTES_MAX];
+    struct step_run *step = &runner->step;
+    struct reply reply = {0};
+
+    if (query->kind != COMMAND_CALL) {
+        run_query(runner, query, bytes, count, place, &reply);
+        if (query->kind == KIND_SHOW && reply.error == 0 && reply.code == 0)
+            reply.body_bytes = show_response_set_position(place + sizeof(struct answer_record), reply.body_bytes, 0);
+        return reply;
+    }
+
+    runner_step_run(runner, query->client, bytes, count);
+    step->is_pending = false;
+
+    const struct lockstep_bytes body =
+        step->result.status != 0 ? step->result.text
+                                 : (struct lockstep_bytes){buffer_bytes(&step->responses), step->complete_bytes};
+    buffer_clear(&step->responses); /* the bytes stay until the next step */
+    return (struct reply){.code = step->result.status, .body = body.at, .body_bytes = body.count};
+}
