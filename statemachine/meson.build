@@ -69,6 +69,8 @@ lib_statemachine = static_library(
   'runner/runner.c',
   'runner/service_table.c',
   'runner/prefix_filter.c',
+  'runner/session_replies.c',
+  'runner/session_state.c',
   'runner/sessions.c',
   'runner/snapshot.c',
   'runner/spool.c',

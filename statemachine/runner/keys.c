@@ -2,7 +2,7 @@
 /* keys.c - see keys.h.
  *
  * A client attaches a key of its choice to a command, and sends the same key with each retry. The table remembers
- * the key, a hash of the request and the outcome. sessions.c stores the reply itself.
+ * the key, a hash of the request and the outcome. session_replies.c stores the reply itself.
  *
  * The keys are a queue in a ring, and a key never changes. Keys are numbered from 1, and a number gives the place in
  * the ring. The numbers differ between replicas, and no result depends on them.

@@ -9,7 +9,7 @@ foreach name, dependencies : {
   'managed_tables': [dep_direct, dep_unit],
   'memtable': [dep_heap, dep_unit, declare_dependency(link_args: '-Wl,--wrap=madvise')],
   'memtable_threads': dep_unit_threads,
-  'session_buckets': [dep_own_copy, dep_unit],
+  'session_buckets': dep_unit,
   'sessions': dep_unit,
   'tree': [dep_kv_inside, dep_unit],
 }
