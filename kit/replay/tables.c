@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tables.c - see tables.h. The child waits during a flush or a compaction, so no file needs a reference count. */
+/* tables.c - see tables.h. The child waits during a flush or a compaction, so no file needs a reference count.
+ * statemachine/README.md describes the handshake by which the child gets its SSTables. */
 #include "kit/replay/tables.h"
 
 #include <errno.h>

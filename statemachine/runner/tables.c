@@ -3,7 +3,8 @@
  *
  * The node writes all files, and decides when to flush, compact and stall. It "offers" each new manifest on the
  * board, and keeps the files of the previous one until the runner has taken the offer. An offer also carries the
- * result of a flush: only then is the flushed memtable freed, or merged back.
+ * result of a flush: only then is the flushed memtable freed, or merged back. statemachine/README.md describes this
+ * handshake.
  *
  * Thread: the state machine thread. Owns: the map.
  * Rule, defined in storage/lsm/README.md: DK20 disk-is-no-command. */

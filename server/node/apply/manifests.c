@@ -4,7 +4,8 @@
  *
  * A child's pairs must never change behind its back. So it gets another manifest in only two cases: a compaction has
  * put the same pairs into other files, or the child's own flush or spill is stored. The node "offers" one manifest at
- * a time on the board, and the previous one stays pinned until the runner has taken the offer. */
+ * a time on the board, and the previous one stays pinned until the runner has taken the offer.
+ * statemachine/README.md describes this handshake. */
 #include "base/crc32c.h"
 #include "server/node/apply/children.h"
 
