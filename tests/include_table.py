@@ -441,7 +441,9 @@ CITATION = re.compile(
 # a label and its short name.
 RULE = re.compile(rf"^- \*\*({LABEL})(\s+[^*\s]+)?\*\*", re.MULTILINE)
 SCENARIO = re.compile(r"^\| (T\d+)( )\| \w", re.MULTILINE)
-USER_FILES = re.compile(r"(docs|tools/dist|examples|sdk/include|cli/completion)/|[^/]*\.md$|.*\.(proto|html|rs)$")
+USER_FILES = re.compile(
+    r"(docs|tools/dist|examples|sdk/include|cli/completion)/|[^/]*\.md$|.*(\.(proto|html|rs)|/page\.js)$"
+)
 COMMENT_OR_LITERAL = re.compile(r"""/\*.*?\*/|'(?:\\.|[^'\\\n])+'|"(?:\\.|[^"\\\n])*\"""", re.DOTALL)
 
 

@@ -1,15 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
 # The API server on the client port. It reaches the node through node.h.
+page_html = custom_target(
+  'page_html',
+  input: ['monitoring/page_inline.py', 'monitoring/page.html', 'monitoring/page.css', 'monitoring/page.js'],
+  output: 'page.html',
+  capture: true,
+  command: [python, '@INPUT@'],
+)
 page_source = custom_target(
   'page_source',
-  input: ['../../proto/embed.py', 'monitoring/page.html'],
+  input: ['../../proto/embed.py', page_html],
   output: 'page.c',
   capture: true,
   command: [python, '@INPUT@', 'api_page'],
 )
 page_policy = custom_target(
   'page_policy',
-  input: ['monitoring/page_policy.py', 'monitoring/page.html'],
+  input: ['monitoring/page_policy.py', page_html],
   output: 'page_policy.h',
   capture: true,
   command: [python, '@INPUT@'],

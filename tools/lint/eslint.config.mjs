@@ -21,6 +21,7 @@ export default [
   },
   { files: ['**/*.{js,mjs}'], languageOptions: { globals: globals.node } },
   { files: ['**/*.html'], plugins: { html }, languageOptions: { globals: globals.browser } },
+  { files: ['server/api/monitoring/page.js'], languageOptions: { globals: globals.browser } },
   // Puppeteer runs some functions of this file inside the page.
   { files: ['tests/system/browser/*.js'], languageOptions: { globals: globals.browser } },
   ...typescript.config({

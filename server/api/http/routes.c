@@ -23,7 +23,7 @@ static const char http_headers[] =
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'\r\n" HTTP_PRIVATE_HEADERS "Allow: GET, HEAD\r\n";
 static_assert(sizeof http_headers + 256 <= HTTP1_RESPONSE_HEAD_BYTES_MAX, "space for the other lines of the head");
 
-/* page.html, embedded by the build */
+/* page.html with its style and script, embedded by the build */
 extern const uint8_t api_page[];
 extern const size_t api_page_bytes;
 
