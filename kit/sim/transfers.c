@@ -36,6 +36,13 @@ struct awaited {
     uint64_t number;
 };
 
+/* An event of a teller. All of them are kept, because a recovery or a skip can take the newest ones back. */
+struct teller_turn {
+    log_position position;
+    unsigned teller;
+    int64_t turns; /* as the event counts them; -1 = the teller has ended */
+};
+
 static struct transfer *transfer_find(const struct transfers *all, uint64_t number)
 {
     for (size_t i = all->count; i-- > 0 && all->list[i].number >= number;)
@@ -64,6 +71,7 @@ void transfers_forget_from(struct world *world, log_position position)
 {
     struct transfers *all = &world->transfers;
     while (all->count > 0 && all->list[all->count - 1].begun >= position) all->count--;
+    while (all->turn_count > 0 && all->turns[all->turn_count - 1].position >= position) all->turn_count--;
     for (struct transfer *t = all->list; t != NULL && t < all->list + all->count; t++) {
         if (t->received >= position) t->received = 0;
         if (t->returned >= position) t->returned = 0;
@@ -76,6 +84,7 @@ void transfers_close(struct world *world)
 {
     free(world->transfers.list);
     free(world->transfers.awaited);
+    free(world->transfers.turns);
 }
 
 /* --- the events of a command --- */
@@ -114,6 +123,14 @@ static void transfer_reply(struct audit *audit, struct transfer *t, int32_t code
     audit->command.replies++;
 }
 
+/* The number of turns in the teller's newest event; 0 = it has had no event. */
+static int64_t teller_last_turns(const struct transfers *all, unsigned teller)
+{
+    for (size_t i = all->turn_count; i-- > 0;)
+        if (all->turns[i].teller == teller) return all->turns[i].turns;
+    return 0;
+}
+
 static void teller_event(struct audit *audit, unsigned teller, const char *line)
 {
     struct transfers *all = &audit->m->world->transfers;
@@ -121,12 +138,14 @@ static void teller_event(struct audit *audit, unsigned teller, const char *line)
     struct transfer *t = transfer_find(all, (uint64_t)audit_number_after(line, "\"reply\":"));
 
     /* A backfill repeats the record of the teller's last turn. */
-    lk_assert(teller < sizeof all->teller_turns / sizeof *all->teller_turns);
     const int64_t turns = strstr(line, " ended ") != NULL ? -1 : audit_number_after(line, "\"turns\":");
     if (audit->command.kind == AUDIT_TICK && audit->command.has_backfill && turns > 0 &&
-        turns == all->teller_turns[teller])
+        turns == teller_last_turns(all, teller))
         return;
-    all->teller_turns[teller] = turns;
+
+    all->turns = realloc(all->turns, (all->turn_count + 1) * sizeof *all->turns);
+    lk_assert(all->turns != NULL);
+    all->turns[all->turn_count++] = (struct teller_turn){audit->command.position, teller, turns};
 
     if (step == TELLER_DEFERRED) {
         transfer_begin(audit, teller, line);

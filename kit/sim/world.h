@@ -392,8 +392,8 @@ struct world {
     struct transfers {
         struct transfer *list; /* by rising numbers of their replies */
         struct awaited *awaited;
-        size_t count, awaited_count;
-        int64_t teller_turns[16]; /* in the last event of each teller; -1 = it has ended */
+        struct teller_turn *turns; /* by rising positions */
+        size_t count, awaited_count, turn_count;
     } transfers;
 
     struct keeper keeper;

@@ -66,6 +66,13 @@ test(
   env: test_env + cpu_limit['60s'],
   timeout: blocked_timeout,
 )
+test(
+  'sim_transfers',
+  executable('test_sim_transfers', 'test_transfers.c', dependencies: [dep_simulator, dep_unit]),
+  suite: 'sim',
+  env: test_env + cpu_limit['60s'],
+  timeout: blocked_timeout,
+)
 # The simulator must detect a violation when clocks drift more than leases tolerate.
 test(
   'sim_lease',
