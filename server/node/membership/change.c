@@ -17,7 +17,8 @@
  * - Progress is recorded only in the log's configurations, so requests are idempotent. Repeating a request, on this
  *   leader or the next, continues the change.
  * - The core decides which configuration may follow which, whether a member lags, and whether quorum would be lost.
- *   Every leader finishes a joint configuration that it finds, even if an earlier leader began it.
+ *   Every leader finishes a joint configuration that it finds, even if an earlier leader began it. That leader
+ *   may itself be the member that joins or leaves, and the core does not list a leader among its peers.
  * - A voter is not removed while the remaining voters are too far behind to serve without it.
  * - A silent voter is removed only by force, and never if this leader hears too few of the remaining voters.
  * - A member that answers at its peer address is moved only to the address in its own configuration file, because a
@@ -745,6 +746,16 @@ static void begin_confirm(struct membership *membership, const char *unchanged)
     change_step_to(membership, CHANGE_CONFIRM);
 }
 
+/* An earlier leader has appended the joint configuration of this change, so only the commit of its end is missing. */
+static void begin_in_joint(struct membership *membership)
+{
+    struct node_change *c = membership->change;
+    change_step_to(membership, CHANGE_VOTE);
+    c->votes = true;
+    c->waits_index = node_configuration_latest(&membership->replication)->index;
+}
+
+/* Only a learner has to catch up. A member with any other role has a vote, and may be this leader. */
 static void begin_promote(struct membership *membership, const struct configuration_member *m)
 {
     membership->change->id = m->id;
@@ -755,8 +766,20 @@ static void begin_promote(struct membership *membership, const struct configurat
             m->name);
     else if (m->role == CONFIGURATION_VOTER)
         begin_confirm(membership, "it is already a voter");
-    else
+    else if (m->role == CONFIGURATION_INCOMING)
+        begin_in_joint(membership);
+    else if (m->role == CONFIGURATION_LEARNER)
         change_step_to(membership, CHANGE_CATCH_UP);
+    else
+        change_end(membership, LOCKSTEP_EINVAL, "%s is being removed", m->name);
+}
+
+/* Whether the member `m` is a learner, or is already taking the place of the old member. */
+static bool member_may_replace(const struct configuration *now, const struct configuration_member *m,
+                               raft_member old_id)
+{
+    return m->role == CONFIGURATION_LEARNER ||
+           (m->role == CONFIGURATION_INCOMING && configuration_find(now, old_id)->role == CONFIGURATION_LEAVING);
 }
 
 /* Admit the requested node, or continue with the learner of an earlier request. A replacement may share its name and
@@ -768,7 +791,8 @@ static void begin_add(struct membership *membership)
     const struct configuration_member *taken = change_find_conflict(now, &c->request, c->old_id);
     if (taken == NULL)
         begin_dial(membership);
-    else if (!member_matches_request(taken, &c->request) || (c->old_id != 0 && taken->role != CONFIGURATION_LEARNER))
+    else if (!member_matches_request(taken, &c->request) ||
+             (c->old_id != 0 && !member_may_replace(now, taken, c->old_id)))
         change_end(membership, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
                    taken->name, taken->client, taken->peer);
     else
@@ -825,7 +849,7 @@ static void begin_replace(struct membership *membership)
         return;
     }
 
-    if (old->id == membership->identity.member_id) {
+    if (old->id == membership->identity.member_id && old->role != CONFIGURATION_LEAVING) {
         change_end(membership, LOCKSTEP_EINVAL,
                    "%s is the current leader; transfer leadership first: lockstep leader transfer", old->name);
         return;

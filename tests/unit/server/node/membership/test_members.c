@@ -890,6 +890,80 @@ TEST(leadership_is_handed_over_between_the_two_halves_of_a_change) /* found by k
     cluster_close(cluster);
 }
 
+/* Cut each of four nodes off from the leader as soon as it has the joint configuration, before it can acknowledge that.
+ * Only `winner` then reaches enough voters. Returns when it is elected, with the network whole again. */
+static void elect_in_joint_configuration(struct cluster *cluster, unsigned leader, unsigned winner)
+{
+    for (unsigned k = 0, joint = 0; joint < 4; k++) {
+        if (k == 1000000) ck_abort_msg("no joint configuration");
+        cluster_run(cluster, CLUSTER_MS / 500);
+
+        joint = 0;
+        for (unsigned i = 0; i < 4; i++) {
+            const struct replication *replication = &cluster_node(cluster, i)->replication;
+            if (!configuration_is_joint(&node_configuration_latest(replication)->configuration)) continue;
+            if (i != leader) sim_net_partition(cluster_net(cluster), leader, i, true);
+            joint++;
+        }
+    }
+
+    for (unsigned a = 0; a < 4; a++)
+        for (unsigned b = 0; b < a; b++)
+            if (a != winner && b != winner) sim_net_partition(cluster_net(cluster), a, b, true);
+
+    for (unsigned k = 0; !raft_is_leader(cluster_node(cluster, winner)->raft); k++) {
+        if (k == 1000000) ck_abort_msg("n%u is not elected", winner + 1);
+        cluster_run(cluster, CLUSTER_MS / 100);
+    }
+    ck_assert(status_of(cluster, winner).joint);
+
+    for (unsigned a = 0; a < 4; a++)
+        for (unsigned b = 0; b < a; b++) sim_net_partition(cluster_net(cluster), a, b, false);
+}
+
+/* The next leader is the new member, the member that a replacement removes, or a third one. */
+TEST_LOOP(repeated_change_succeeds_whoever_is_elected_in_its_joint_configuration, 0, 9)
+{
+    static const enum node_change_kind kinds[] = {NODE_CHANGE_ADD, NODE_CHANGE_PROMOTE, NODE_CHANGE_REPLACE};
+    struct cluster *cluster = start(4, 3, 41);
+    const unsigned leader = leader_of(cluster), old = (leader + 1) % 3;
+    const unsigned winners[] = {3, old, (leader + 2) % 3};
+    const unsigned winner = winners[_i % 3];
+
+    struct node_change_request request = {
+        .kind = NODE_CHANGE_ADD, .name = "n4", .client = "n4:1", .peer = "3:2", .timeout_ns = 20 * SECOND};
+    request.learner = true;
+    ck_assert_int_eq(cluster_change_wait(cluster, cluster_change(cluster, leader, &request), 20 * SECOND), 0);
+
+    request.kind = kinds[_i / 3];
+    request.learner = false;
+    if (request.kind == NODE_CHANGE_REPLACE) snprintf(request.old_name, sizeof request.old_name, "n%u", old + 1);
+    ck_assert_int_ge(cluster_change(cluster, leader, &request), 0);
+    elect_in_joint_configuration(cluster, leader, winner);
+
+    const int second = cluster_change(cluster, winner, &request);
+    ck_assert_msg(cluster_change_wait(cluster, second, 20 * SECOND) == 0, "%s", why_of(cluster, second));
+    ck_assert_str_eq(why_of(cluster, second), "");
+
+    cluster_run(cluster, 2 * SECOND);
+    ck_assert_uint_eq(role_of(cluster, 3), CONFIGURATION_VOTER);
+    ck_assert_uint_eq(role_of(cluster, old), request.kind == NODE_CHANGE_REPLACE ? 0 : CONFIGURATION_VOTER);
+    cluster_close(cluster);
+}
+
+TEST(leader_that_is_being_removed_is_not_promoted)
+{
+    struct cluster *cluster = start(4, 4, 42);
+    const unsigned leader = leader_of(cluster), leaving = (leader + 1) % 4;
+    ck_assert_int_ge(cluster_change_kind(cluster, leader, NODE_CHANGE_REMOVE, leaving, 20 * SECOND), 0);
+    elect_in_joint_configuration(cluster, leader, leaving);
+
+    const int number = cluster_change_kind(cluster, leaving, NODE_CHANGE_PROMOTE, leaving, 20 * SECOND);
+    ck_assert_int_eq(cluster_change_wait(cluster, number, 20 * SECOND), LOCKSTEP_EINVAL);
+    ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "is being removed"));
+    cluster_close(cluster);
+}
+
 TEST(a_term_that_is_too_far_ahead_is_refused_and_reported) /* R12 */
 {
     struct cluster *cluster = start(3, 3, 40);
