@@ -15,6 +15,7 @@ lib_base = static_library(
   'park.c',
   'queue.c',
   'random.c',
+  'resolve.c',
   'text.c',
   'tsan.c',
   'volume.c',

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* resolve.c - see resolve.h.
  * Thread: the owner's, and one for each lookup. Owns: the lookup, until both threads have dropped it. */
-#include "clients/c/resolve.h"
+#include "base/resolve.h"
 
 #include <errno.h>
 #include <pthread.h>

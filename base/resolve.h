@@ -3,8 +3,8 @@
  * getaddrinfo() may wait for a name server for a long time. Each lookup therefore has a thread of its own, which uses
  * only the data of that lookup. The owner may drop a lookup at any time; the last user frees the memory.
  * Thread: the owner's. Source: libcurl's threaded resolver. */
-#ifndef LOCKSTEP_CLIENTS_C_RESOLVE_H
-#define LOCKSTEP_CLIENTS_C_RESOLVE_H
+#ifndef LOCKSTEP_BASE_RESOLVE_H
+#define LOCKSTEP_BASE_RESOLVE_H
 
 #include <netdb.h>
 #include <stdbool.h>

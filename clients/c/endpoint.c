@@ -14,7 +14,7 @@
  * without a sign of life, its connection is *quiet*, and new calls prefer any other endpoint. Requests that are safe
  * to retry are sent elsewhere, and the rest wait for their deadlines.
  *
- * Nothing here blocks on the network: a separate thread looks up names (resolve.h). Labels such as C15 refer to
+ * Nothing here blocks on the network: a separate thread looks up names (base/resolve.h). Labels such as C15 refer to
  * clients/c/README.md. Thread: the owner's. Owns: sockets, gRPC codecs, send buffers. */
 #include <assert.h>
 #include <errno.h>

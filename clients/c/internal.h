@@ -4,7 +4,6 @@
  * client.c     poll and close; the descriptor and the timeout
  * endpoint.c   addresses and connections; chooses the endpoint for the next call
  * identity.c   the files for TLS
- * resolve.c    looks up host names in a separate thread
  * search.c     looks for a new leader while the leader is silent
  * members.c    follows changes of membership
  * session.c    sessions, and the numbers of commands
@@ -26,7 +25,7 @@
 
 #include "clients/c/call.h"
 #include "clients/c/identity.h"
-#include "clients/c/resolve.h"
+#include "base/resolve.h"
 #include "lockstep/client.h"
 #include "lockstep/machine.h"
 #include "proto/grpc/client.h"

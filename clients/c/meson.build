@@ -9,7 +9,6 @@ lib_client = static_library(
   'members.c',
   'open.c',
   'operation.c',
-  'resolve.c',
   'search.c',
   'session.c',
   'shards.c',

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* dial.c - dialled connections, on which this node sends. Thread: loop.
  *
- *   (resolving a host name) -> CONNECTING -> TLS_HANDSHAKE (with TLS) -> GREETING -> OUT -> RETIRED (after a renewal)
+ *   RESOLVING (a host name) -> CONNECTING -> TLS_HANDSHAKE (with TLS) -> GREETING -> OUT -> RETIRED (after a renewal)
  *
  * Until it reaches OUT, a connection is called an attempt. In GREETING it has sent the peer handshake and waits for the
  * reply. Both nodes must accept each other's handshake before a message is sent. After a failed attempt or a lost
@@ -14,6 +14,7 @@
  * certificates, without losing a byte (internal.h). The P rules are in transport/README.md. */
 #include <arpa/inet.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <netdb.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -29,7 +30,7 @@
 #include "transport/tcp/internal.h"
 
 enum {
-    CONNECT_MS = 1000, /* from connect() to the handshake reply; restarts after the TLS handshake */
+    CONNECT_MS = 1000, /* for a lookup; from connect() to the handshake reply; restarts after the TLS handshake */
     BACKOFF_MS_MAX = 1000,
     IOVECS_PER_WRITE_MAX = 1024,
 };
@@ -140,6 +141,20 @@ static void out_broke(struct peer *peer)
 
 /* --- dialling --- */
 
+/* Let the attempt wait for these events of a descriptor, which it takes over. */
+static void attempt_begin(struct peer *peer, int fd, enum connection_state state, int events)
+{
+    peer->attempt = tcp_connection_open(peer->tcp, fd, state, events);
+    if (peer->attempt == NULL) {
+        attempt_fail(peer, "too many connections; trying again");
+        return;
+    }
+
+    peer->attempt->peer = peer;
+    peer->attempt->deadline_ms = uv_now(peer->tcp->loop) + CONNECT_MS;
+    tcp_timer_arm(peer->tcp);
+}
+
 /* Start a non-blocking connect() to a resolved address. attempt_connected() continues when the socket is writable. */
 static void peer_connect(struct peer *peer, const struct sockaddr *address, socklen_t bytes)
 {
@@ -157,29 +172,61 @@ static void peer_connect(struct peer *peer, const struct sockaddr *address, sock
         return;
     }
 
-    peer->attempt = tcp_connection_open(peer->tcp, fd, CONNECTION_CONNECTING, UV_WRITABLE);
-    if (peer->attempt == NULL) {
-        attempt_fail(peer, "too many connections; trying again");
-        return;
-    }
-
-    peer->attempt->peer = peer;
-    peer->attempt->deadline_ms = uv_now(peer->tcp->loop) + CONNECT_MS;
-    tcp_timer_arm(peer->tcp);
+    attempt_begin(peer, fd, CONNECTION_CONNECTING, UV_WRITABLE);
 }
 
-/* The callback of a host name lookup. The peer's address may have changed since the lookup began, or the transport
- * may be closing; in both cases the result is discarded. */
-static void peer_resolved(uv_getaddrinfo_t *request, int status, struct addrinfo *found)
+/* Free the finished lookups whose answers are not wanted. Returns a free place for a lookup; NULL = there is none. */
+static struct lookup **peer_lookups_sweep(struct peer *peer)
 {
-    struct peer *peer = request->data;
-    struct tcp *tcp = peer->tcp;
-    peer->is_resolving = false;
+    struct lookup **free_place = NULL;
+    for (struct lookup **place = peer->lookups; place < peer->lookups + PEER_LOOKUPS_MAX; place++) {
+        if (*place != NULL && *place != peer->lookup && lookup_done(*place)) {
+            lookup_drop(*place);
+            *place = NULL;
+        }
+        if (*place == NULL) free_place = place;
+    }
+    return free_place;
+}
 
-    if (peer->resolving_stale) {
-        peer->resolving_stale = false;
-        if (!tcp->closing) tcp_timer_arm(tcp);
-    } else if (!tcp->closing && status == 0) {
+/* Wait for the addresses of the peer's host name. Each lookup has its own thread, so a name that gets no answer delays
+ * no other peer. A slow lookup outlasts its attempt, and the next attempt waits for the same lookup. */
+static void peer_resolve(struct peer *peer, const char *host, const char *port)
+{
+    if (peer->lookup == NULL) {
+        struct lookup **place = peer_lookups_sweep(peer);
+        if (place == NULL) {
+            attempt_fail(peer, "cannot resolve %s: earlier lookups still wait for the name server", peer->address);
+            return;
+        }
+
+        int error = lookup_start(host, port, place);
+        if (error != 0) {
+            attempt_fail(peer, "cannot resolve %s: %s", peer->address, strerror(error));
+            return;
+        }
+        peer->lookup = *place;
+    }
+
+    /* A connection closes its descriptor, and the lookup needs its own until the thread has finished. */
+    int fd = fcntl(lookup_fd(peer->lookup), F_DUPFD_CLOEXEC, 0);
+    if (fd < 0)
+        attempt_fail(peer, "cannot resolve %s: %s", peer->address, strerror(errno));
+    else
+        attempt_begin(peer, fd, CONNECTION_RESOLVING, UV_READABLE);
+}
+
+/* The peer's lookup is done: connect to one of the addresses. */
+static void attempt_resolved(struct peer *peer)
+{
+    const struct addrinfo *found;
+    if (!lookup_done(peer->lookup)) return;
+
+    int error = lookup_result(peer->lookup, &found);
+    tcp_connection_close(&peer->attempt);
+    if (error != 0) {
+        attempt_fail(peer, "cannot resolve %s: %s", peer->address, gai_strerror(error));
+    } else {
         /* Rotate through the addresses, so that one dead address does not block the others. */
         uint32_t count = 0;
         for (const struct addrinfo *a = found; a != NULL; a = a->ai_next) count++;
@@ -188,12 +235,10 @@ static void peer_resolved(uv_getaddrinfo_t *request, int status, struct addrinfo
         peer->attempts++;
 
         peer_connect(peer, a->ai_addr, a->ai_addrlen);
-    } else if (!tcp->closing) {
-        attempt_fail(peer, "cannot resolve %s: %s", peer->address, uv_strerror(status));
     }
 
-    uv_freeaddrinfo(found);
-    tcp_handle_gone(tcp); /* releases the count that peer_dial() took for the lookup */
+    peer->lookup = NULL;
+    (void)peer_lookups_sweep(peer);
 }
 
 /* Begin an attempt. A host name is resolved anew each time, off the loop's thread, because the peer may have moved. */
@@ -202,7 +247,6 @@ static void peer_dial(struct peer *peer)
     struct tcp *tcp = peer->tcp;
     char host[256], port[8];
     lk_assert(peer->attempt == NULL);
-    lk_assert(!peer->is_resolving);
 
     peer->dialled_ms = uv_now(tcp->loop);
     bool split = dial_address_split(peer->address, host, port);
@@ -223,33 +267,26 @@ static void peer_dial(struct peer *peer)
     } else if (inet_pton(AF_INET6, host, &v6.sin6_addr) == 1) {
         peer_connect(peer, (const struct sockaddr *)&v6, sizeof v6);
     } else {
-        const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
-        peer->resolving.data = peer;
         peer->has_dialled_name = true;
-        int rc = uv_getaddrinfo(tcp->loop, &peer->resolving, peer_resolved, host, port, &hints);
-        if (rc != 0) {
-            attempt_fail(peer, "cannot resolve %s: %s", peer->address, uv_strerror(rc));
-            return;
-        }
-        peer->is_resolving = true;
-        tcp->handles++;
+        peer_resolve(peer, host, port);
     }
 }
 
 uint64_t tcp_dial_due_ms(const struct peer *peer)
 {
-    if (peer->number == peer->tcp->self || peer->name[0] == 0 || peer->address[0] == 0 || peer->is_resolving)
-        return UINT64_MAX;
+    if (peer->number == peer->tcp->self || peer->name[0] == 0 || peer->address[0] == 0) return UINT64_MAX;
     if (peer->attempt != NULL) return peer->attempt->deadline_ms;
     return peer->out == NULL || peer->renewal_due ? peer->retry_ms : UINT64_MAX;
 }
 
 void tcp_dial_tick(struct peer *peer)
 {
-    if (peer->attempt != NULL)
-        attempt_fail(peer, "%s does not answer", peer->address);
-    else
+    if (peer->attempt == NULL)
         peer_dial(peer);
+    else if (peer->attempt->state == CONNECTION_RESOLVING)
+        attempt_fail(peer, "cannot resolve %s: the name server does not answer", peer->address);
+    else
+        attempt_fail(peer, "%s does not answer", peer->address);
 }
 
 /* --- TLS handshake and peer handshake --- */
@@ -322,6 +359,7 @@ static void attempt_succeed(struct peer *peer)
     peer->attempt = NULL;
     peer->out->state = CONNECTION_OUT;
 
+    peer->lookup = NULL; /* if it still runs, its answer would be outdated at the next attempt */
     peer->renewal_due = peer->has_dialled_name = false;
     peer->backoff_ms = BACKOFF_MS_MIN;
     peer->status.connected_out = true;
@@ -479,6 +517,7 @@ void tcp_dialled_event(struct connection *c, bool readable, bool failed)
 {
     struct peer *peer = c->peer;
     switch (c->state) {
+    case CONNECTION_RESOLVING: attempt_resolved(peer); break;
     case CONNECTION_CONNECTING: attempt_connected(peer); break;
     case CONNECTION_TLS_HANDSHAKE: attempt_tls_handshake(peer); break;
     case CONNECTION_GREETING: attempt_read_reply(peer); break;

@@ -14,6 +14,7 @@
 #include <netinet/in.h>
 
 #include "base/random.h"
+#include "base/resolve.h"
 #include "proto/tls/socket.h"
 #include "transport/peer_message.h"
 #include "transport/tcp/receive.h"
@@ -23,6 +24,7 @@
 enum {
     BACKOFF_MS_MIN = 50,
     UNIDENTIFIED_MAX = 32,
+    PEER_LOOKUPS_MAX = 4, /* threads that look up host names for one peer */
     /* Four for each peer during renewals, plus the unidentified connections; doubled, because a closed connection
      * keeps its slot until libuv has released the handle. */
     CONNECTIONS_MAX = 2 * (4 * RAFT_MEMBERS_MAX + UNIDENTIFIED_MAX),
@@ -37,7 +39,8 @@ enum {
 
 enum connection_state {
     CONNECTION_FREE,
-    CONNECTION_CONNECTING, /* dialled (dial.c): connect() is in progress */
+    CONNECTION_RESOLVING,  /* dialled (dial.c): has no socket yet, and polls the descriptor of the peer's lookup */
+    CONNECTION_CONNECTING, /* connect() is in progress */
     CONNECTION_TLS_HANDSHAKE,
     CONNECTION_GREETING,     /* waits for the reply to our peer handshake */
     CONNECTION_OUT,          /* carries our messages */
@@ -87,9 +90,9 @@ struct peer {
     struct connection *retired; /* the `out` before a renewal, until the peer has read all bytes */
     bool renewal_due;
     bool plain_next; /* P2: the next attempt does not use TLS */
-    uv_getaddrinfo_t resolving;
-    /* resolving_stale: the request is for a previous address of this peer */
-    bool is_resolving, resolving_stale;
+    /* A lookup cannot be cancelled, so it keeps its place until it is done, even if its answer is no longer wanted. */
+    struct lookup *lookups[PEER_LOOKUPS_MAX];
+    struct lookup *lookup;         /* the one of them whose answer is wanted; NULL = none */
     bool has_dialled_name;         /* the last attempt used the host name rather than an IP address */
     uint32_t attempts;             /* selects among the addresses of a host name */
     uint64_t dialled_ms, retry_ms; /* when the last attempt began, and when the next is due */
@@ -144,7 +147,7 @@ struct tcp {
     uint64_t refused;
     struct random jitter;
     bool closing;
-    unsigned handles; /* open handles and requests; closing the last frees this struct */
+    unsigned handles; /* open handles; closing the last frees this struct */
 };
 
 /* --- tcp.c --- */

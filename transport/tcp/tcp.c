@@ -158,7 +158,7 @@ void tcp_complain(struct tcp *tcp, struct complaints *said, const char *format, 
 
 /* --- connections: a table of fixed size --- */
 
-/* Release one libuv handle or request. Their memory is part of struct tcp, so the last one frees the struct. */
+/* Release one libuv handle. The handles are part of struct tcp, so the last one frees the struct. */
 void tcp_handle_gone(struct tcp *tcp)
 {
     lk_assert(tcp->handles > 0);
@@ -453,12 +453,8 @@ static int tcp_peer_set(struct transport *t, unsigned number, const char *name, 
     tcp_in_lost(peer);
     tcp_out_lost(peer, "the address has changed");
     if (peer->queue != NULL) receive_reset(&peer->receive);
-    if (peer->is_resolving) {
-        /* uv_cancel() fails if the lookup is already running, so the callback must be told to ignore the result. */
-        peer->resolving_stale = true;
-        (void)uv_cancel((uv_req_t *)&peer->resolving);
-    }
 
+    peer->lookup = NULL;
     peer->hung_up = peer->plain_next = false;
     peer->host = in6addr_any;
     peer->status = (struct transport_peer_status){0};
@@ -517,8 +513,10 @@ static void tcp_close(struct transport *t)
         if (c->state != CONNECTION_FREE && c->state != CONNECTION_CLOSING) tcp_connection_close(&c);
     }
 
+    /* Nothing waits for a lookup that still runs. Its thread frees it, or ends with the process. */
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
-        if (tcp->peers[i].is_resolving) (void)uv_cancel((uv_req_t *)&tcp->peers[i].resolving);
+        for (unsigned k = 0; k < PEER_LOOKUPS_MAX; k++) lookup_drop(tcp->peers[i].lookups[k]);
+
     uv_close((uv_handle_t *)&tcp->listener, tcp_handle_closed);
     close(tcp->listen_fd);
     uv_close((uv_handle_t *)&tcp->timer, tcp_handle_closed);

@@ -7,15 +7,16 @@ test(
   timeout: 60,
 )
 ends = static_library('ends', 'ends.c', dependencies: [dep_fault_filter, dep_certificates, dep_unit_threads])
-foreach name : ['tcp', 'tcp_tls', 'fault']
+foreach name : ['tcp', 'tcp_names', 'tcp_tls', 'fault']
+  threads = name in ['tcp', 'tcp_names']
   test(
     'transport_' + name,
     executable(
       'test_transport_' + name,
       'test_' + name + '.c',
       link_with: ends,
-      dependencies: [dep_fault_filter, dep_certificates, dep_clock, name == 'tcp' ? dep_unit_threads : dep_unit],
-      link_args: '-Wl,--wrap=setsockopt',
+      dependencies: [dep_fault_filter, dep_certificates, dep_clock, threads ? dep_unit_threads : dep_unit],
+      link_args: ['-Wl,--wrap=setsockopt'] + (name == 'tcp_names' ? ['-Wl,--wrap=getaddrinfo'] : []),
     ),
     suite: 'unit',
     env: test_env,

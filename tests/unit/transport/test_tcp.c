@@ -914,7 +914,7 @@ TEST_LOOP(member_whose_name_leads_to_its_old_address_is_dialled_where_it_listens
     const struct peer *dialled = &((struct tcp *)ends.end[0].transport)->peers[1];
     ck_assert_int_eq(IN6_IS_ADDR_UNSPECIFIED(&dialled->in_host), _i != 0);
     for (unsigned i = 0; i < 25; i++) { /* the resolver's thread does not run on the test's clock */
-        UNIT_WAIT_UNTIL(!dialled->is_resolving, ends_run_ms(&ends, 1));
+        UNIT_WAIT_UNTIL(dialled->lookup == NULL, ends_run_ms(&ends, 1));
         ends_run_ms(&ends, 100);
     }
     ck_assert_int_eq(end_status(&ends.end[1], 0).connected_in, _i == 0);
