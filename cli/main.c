@@ -54,10 +54,6 @@ static int no_such_command(const struct cli *cli, char **argv, int argc)
     for (int i = 0; cli_commands[i] != NULL; i++) {
         if (help_name_after(cli_commands[i], (const char *const *)argv, 1) == NULL) continue;
         /* The first word of a command, such as "member", has a wrong second word. */
-        if (strcmp(given, "machine try") == 0)
-            return cli_fail(cli, EXIT_USAGE, given, "'lockstep help machine replay' has the details",
-                            "to compare a new version's replies, run 'lockstep machine replay --machine FILE.so'");
-
         const char *nearest = help_nearest_command(given);
         return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; did you mean '%s'?",
                         nearest != NULL ? nearest : cli_commands[i]->name);

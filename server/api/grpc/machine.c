@@ -12,11 +12,9 @@
 
 /* --- ChangeMachine --- */
 
-enum { REMOVED_ACTION_TRY = 2 }; /* reserved in admin.proto; the CLI of 0.4.0 still sends it */
-
 static const struct machine_action {
     enum node_machine_action action;
-    enum permission permission; /* PERMISSION_DEPLOY: the action names a file */
+    enum permission permission; /* PERMISSION_DEPLOY: the action names a file; 0 = no action has this number */
     bool needs_leader;
     const char *verb; /* for the log; NULL = the action runs no code that the client has chosen */
 } machine_actions[] = {
@@ -111,12 +109,7 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
 
     const struct connection *connection = call->connection;
     size_t row = (size_t)message->action;
-    if (row == REMOVED_ACTION_TRY) {
-        call_finish(call, GRPC_INVALID_ARGUMENT,
-                    "this node's release has no 'machine try'; run 'lockstep machine replay --machine FILE.so'");
-        return;
-    }
-    if (row == 0 || row >= sizeof machine_actions / sizeof machine_actions[0]) {
+    if (row >= sizeof machine_actions / sizeof machine_actions[0] || machine_actions[row].permission == 0) {
         call_finish(call, GRPC_INVALID_ARGUMENT, "this build does not know the requested action");
         return;
     }

@@ -150,11 +150,6 @@ class Program(unittest.TestCase):
             r"\Alockstep: status: .*:1: .*:2: .*\n  is it running\?.*\n\Z",
         )
 
-    def test_machine_try_leads_to_replay(self):
-        code, _, err = run("machine", "try", "bank-2.so")
-        self.assertEqual(code, 2, err)
-        self.assertIn("lockstep machine replay --machine FILE.so", err)
-
     def test_a_wrong_file_or_position_is_refused_before_a_node_is_asked(self):
         for words in (("upgrade", __file__), ("store", "/nowhere/bank.so"), ("skip", "last")):
             code, _, err = run("machine", *words, "--to", "127.0.0.1:1")

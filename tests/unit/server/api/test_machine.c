@@ -28,6 +28,7 @@ TEST(only_a_whole_request_about_the_machine_reaches_the_node)
         int error, status;
     } cases[] = {
         {0, 32, 0, GRPC_INVALID_ARGUMENT},
+        {2, 32, 0, GRPC_INVALID_ARGUMENT}, /* reserved */
         {7, 32, 0, GRPC_INVALID_ARGUMENT},
         {-1, 32, 0, GRPC_INVALID_ARGUMENT},
         {NODE_MACHINE_STORE, 31, 0, GRPC_INVALID_ARGUMENT},
@@ -77,21 +78,6 @@ TEST(plain_text_from_loopback_may_operate_but_brings_no_code) /* U8 */
     ck_assert_int_eq(action_status(client, NODE_MACHINE_UPGRADE, 1), GRPC_PERMISSION_DENIED);
     for (int action = NODE_MACHINE_SKIP; action <= NODE_MACHINE_CONFIGURED; action++)
         ck_assert_int_eq(action_status(client, action, 1), GRPC_OK);
-    rig_close(&rig);
-}
-
-TEST(machine_try_from_an_older_binary_is_rejected_with_advice)
-{
-    enum { ACTION_TRY_OF_0_4_0 = 2 };
-    rig_init(&rig);
-    rig_open(&rig);
-    rig.by_own_socket = true;
-    struct client *client = client_open(&rig, 0);
-
-    ck_assert_int_eq(action_status(client, ACTION_TRY_OF_0_4_0, 1), GRPC_INVALID_ARGUMENT);
-
-    ck_assert_ptr_nonnull(strstr(client->calls[0].message, "lockstep machine replay --machine"));
-    ck_assert_uint_eq(rig.node.machine_request.ticket, 0);
     rig_close(&rig);
 }
 
