@@ -363,23 +363,6 @@ static uint32_t members_newest_level(const Lockstep__V1__DescribeMachineResponse
     return level;
 }
 
-/* The leader examines an upgrade, and a leader of an older release would omit that without a word. */
-static void action_announce_old_members(const struct action *a)
-{
-    enum { EXAMINING_LEVEL_MIN = 500 };
-
-    for (size_t i = 0; i < a->node->n_members; i++) {
-        const Lockstep__V1__MachineMember *member = a->node->members[i];
-        if (!member->heard || member->format_level >= EXAMINING_LEVEL_MIN) continue;
-
-        fprintf(stderr,
-                "warning: %s runs an older lockstep; if such a member leads, the dry run neither compares the rows "
-                "nor tries the way back\n",
-                member->name);
-        return;
-    }
-}
-
 /* Number a minor release like a format level: "0.4.1" is 400. Returns 0 if the text is not a version. */
 static uint32_t release_of_version(const char *version)
 {
@@ -534,7 +517,6 @@ static int upgrade_await_shards(struct action *a, const struct shard_map *map)
 static void upgrade_request_plan(struct action *a)
 {
     const char *name = a->cli->values[CONFIRM];
-    action_announce_old_members(a);
     if (name != NULL && strcmp(name, a->node->cluster) == 0) return;
 
     a->request.pause_ms_max = UNCONFIRMED_PAUSE_MS_MAX;

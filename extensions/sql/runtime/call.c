@@ -216,7 +216,8 @@ static int sql_on_restore(void *machine, struct lockstep_reader *reader)
     sql_later_migration_count = 0;
 
     const int rc = plugin.restore(machine, reader);
-    return rc == 0 ? sql_dry_run_confirm_schema(reader, sql_later_migration_count) : rc;
+    if (rc == 0) sql_dry_run_confirm_schema(reader, sql_later_migration_count);
+    return rc;
 }
 
 /* --- loading --- */

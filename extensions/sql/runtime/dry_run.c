@@ -38,21 +38,14 @@ int sql_dry_run_count_tables(struct lockstep_state *state, struct lockstep_page 
     return sqlite3_finalize(tables) == SQLITE_OK ? 0 : lockstep_sql_error(state);
 }
 
-int sql_dry_run_confirm_schema(struct lockstep_reader *reader, size_t later_count)
+void sql_dry_run_confirm_schema(struct lockstep_reader *reader, size_t later_count)
 {
-    /* A leader of release 0.4 cannot ask for a confirmation, so there the operator confirms with --force. */
-    const bool can_ask = LOCKSTEP_HAS(reader, warn);
-    if (later_count == 0 || (!can_ask && !reader->checks_pending_work)) return 0;
+    if (later_count == 0 || !LOCKSTEP_HAS(reader, warn)) return;
 
     char text[256];
     snprintf(text, sizeof text,
              "the database has had %zu later migration%s, which this version lacks. The schema stays as it is, and "
-             "the version's SQL must work with it%s",
-             later_count, later_count > 1 ? "s" : "", can_ask ? "" : ". If it does, add --force");
-
-    if (can_ask)
-        reader->warn(reader, text, true);
-    else
-        reader->explain(reader, text);
-    return can_ask ? 0 : LOCKSTEP_EINVAL;
+             "the version's SQL must work with it",
+             later_count, later_count > 1 ? "s" : "");
+    reader->warn(reader, text, true);
 }

@@ -164,9 +164,8 @@ const char *sql_safeguards_end_request(sqlite3 *db);
 /* In place of `tables` in struct lockstep_managed: declare every table with its size. Reads the whole database. */
 int sql_dry_run_count_tables(struct lockstep_state *state, struct lockstep_page *page);
 
-/* If so many migrations of the restored database are missing in this version, ask the operator to confirm that.
- * Returns the result for restore(). */
-int sql_dry_run_confirm_schema(struct lockstep_reader *reader, size_t later_count);
+/* If so many migrations of the restored database are missing in this version, ask the operator to confirm that. */
+void sql_dry_run_confirm_schema(struct lockstep_reader *reader, size_t later_count);
 
 /* --- connection.c and migrations.c. An int is the result for the current call: 0, a rejection, or a fault. --- */
 

@@ -66,8 +66,6 @@ static void problem_span_copy(char to[PROBLEM_LINE_BYTES], const char *line, str
 
 struct problem_fields problem_fields_of(const char *line, struct problem_parts parts)
 {
-    if (parts.fact.bytes == 0) parts = (struct problem_parts){.fact.bytes = UINT16_MAX};
-
     /* A truncated command could still run, with the wrong arguments. */
     if ((size_t)parts.command.offset + parts.command.bytes > strlen(line)) parts.command.bytes = 0;
 

@@ -40,7 +40,7 @@ struct problem_fields {
 };
 
 /* Extract the parts, as printable ASCII. `parts` may come from a peer, and the line may have been truncated. An
- * incomplete command is omitted. If `parts` has no fact, the whole line is the fact. */
+ * incomplete command is omitted. */
 struct problem_fields problem_fields_of(const char *line, struct problem_parts parts);
 
 /* Prepare one of this node's descriptions for display anywhere, by replacing "this node" with `name`. */

@@ -81,9 +81,8 @@ static void alerts_format(const struct health *health, const char *line, struct 
         problem_expand(p->advice, sizeof p->advice, kind->advice, "NODE", name);
     }
 
-    /* The table's command could contradict more specific advice. A line that came without parts is shown whole,
-     * and may contain such advice too. */
-    bool is_bare_fact = parts.fact.bytes != 0 && parts.advice.bytes == 0 && parts.command.bytes == 0;
+    /* The table's command could contradict more specific advice. */
+    bool is_bare_fact = parts.advice.bytes == 0 && parts.command.bytes == 0;
     if (is_bare_fact && alerts_is_plain_command(name))
         problem_expand(p->command, sizeof p->command, kind->command, "NODE", name);
     else if (alerts_is_plain_command(fields.command))

@@ -78,12 +78,10 @@ bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *re
     memcpy(&c, bytes, sizeof c);
 
     /* A newer build may send a longer struct, so the problems begin at the size that the sender states. */
-    if (c.bytes < sizeof c || c.bytes > count || c.problem_count > (count - c.bytes) / sizeof *ret->problems)
-        return false;
+    const size_t problem_bytes = sizeof *ret->problems + sizeof *ret->parts;
+    if (c.bytes < sizeof c || c.bytes > count || c.problem_count > (count - c.bytes) / problem_bytes) return false;
 
     const size_t parts_offset = c.bytes + c.problem_count * sizeof *ret->problems;
-    const bool has_parts = count - parts_offset >= c.problem_count * sizeof *ret->parts;
-
     const size_t quota_offset = parts_offset + c.problem_count * sizeof *ret->parts;
     ret->quota = (struct quota_lowering){0};
     if (quota_offset + sizeof ret->quota <= count) memcpy(&ret->quota, bytes + quota_offset, sizeof ret->quota);
@@ -106,7 +104,7 @@ bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *re
 
     /* problem_fields_of() checks the positions when they are used. */
     memset(ret->parts, 0, sizeof ret->parts);
-    if (has_parts) memcpy(ret->parts, bytes + parts_offset, c.problem_count * sizeof *ret->parts);
+    memcpy(ret->parts, bytes + parts_offset, c.problem_count * sizeof *ret->parts);
     return true;
 }
 

@@ -73,7 +73,7 @@ struct reported_problem {
 };
 static_assert(sizeof(struct reported_problem) == 560, "the size on the wire");
 
-/* A struct problem_parts for each problem follows the last problem. A 0.4.0 node omits them until it has a cluster. */
+/* A struct problem_parts for each problem follows the last problem. */
 static_assert(sizeof(struct problem_parts) == 12, "the size on the wire");
 
 /* The body of MESSAGE_REPORT. Only problem_count elements of each array are sent. */
@@ -81,7 +81,7 @@ struct report_body {
     struct report report;
     struct member_health health;
     struct reported_problem problems[NODE_WARNINGS_MAX];
-    struct problem_parts parts[NODE_WARNINGS_MAX]; /* of each problem's line; all zero = not sent */
+    struct problem_parts parts[NODE_WARNINGS_MAX]; /* of each problem's line */
     struct quota_lowering quota;                   /* follows the parts, unless it is zero */
 };
 

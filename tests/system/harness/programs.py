@@ -70,17 +70,14 @@ class Program:
         """A command that can import this build's package for Python."""
         return python_client.command(self.source, self.build)
 
-    def moved(self, path, path_in_0_4):
-        """A file or directory of this build's sources that has moved since release 0.4."""
-        return self.source / (path if (self.source / "extensions").exists() else path_in_0_4)
-
     @property
     def shop(self):
-        return self.moved("extensions/entities/examples/shop", "examples/shop")
+        """The example from which sample data is made, by any release. Release 0.4 has it in another place."""
+        return self.source / ("extensions/entities" if (self.source / "extensions").exists() else "") / "examples/shop"
 
     @property
     def typescript_package(self):
-        return self.moved("extensions/typescript/lockstep-machine", "sdk/typescript/lockstep-machine")
+        return self.source / "extensions/typescript/lockstep-machine"
 
     def node_package(self):
         """The directory of this build's package for Node.js, ready to be imported."""

@@ -492,25 +492,6 @@ TEST(punctuation_in_a_fact_is_not_mistaken_for_advice_or_a_command)
     ck_assert_str_eq(problem->command, "");
 }
 
-static void report_without_parts(uint8_t *body, size_t *bytes)
-{
-    struct member_health health;
-    memcpy(&health, body + offsetof(struct report_body, health), sizeof health);
-    *bytes -= health.problem_count * sizeof(struct problem_parts);
-}
-
-TEST(problem_without_parts_is_shown_whole)
-{
-    begin();
-    sim_net_edit_reports(cluster_net(cluster), follower, report_without_parts);
-    cluster_owner_warns(cluster, follower, &punctuated);
-    cluster_run(cluster, 2000 * CLUSTER_MS);
-
-    const struct overview_problem *problem = shown(leader, PROBLEM_CERTIFICATE_EXPIRING);
-    expect_words(problem->text, " has a; b: lockstep member list; renew it.");
-    ck_assert_str_eq(problem->command, "");
-}
-
 TEST(truncated_command_is_not_suggested)
 {
     struct problem_text text = problem_fact("halted");
@@ -531,8 +512,11 @@ TEST(problems_are_found_after_the_fields_of_a_newer_build)
         struct member_health health;
         uint64_t newer;
         struct reported_problem problem;
+        struct problem_parts parts;
     } sent = {.health = {.bytes = sizeof(struct member_health) + 8, .problem_count = 1}, .problem.line = "found"};
-    ck_assert(report_body_read((const uint8_t *)&sent, sizeof sent, &got));
+    const size_t bytes = offsetof(__typeof__(sent), parts) + sizeof sent.parts;
+
+    ck_assert(report_body_read((const uint8_t *)&sent, bytes, &got));
     ck_assert_str_eq(got.problems[0].line, "found");
-    ck_assert(!report_body_read((const uint8_t *)&sent, sizeof sent - 1, &got));
+    ck_assert(!report_body_read((const uint8_t *)&sent, bytes - 1, &got));
 }
