@@ -65,12 +65,16 @@ sources() {
 # on_files [XARGS_OPTION...] COMMAND...: runs the command on the files that the input names
 on_files() { xargs --delimiter '\n' --no-run-if-empty "$@"; }
 
+c_files() { sources '*.[ch]' '*.cc' '*.[ch]pp'; }
+
 python_files() {
     sources '*.py' '*.pyi'
     grep -rls --exclude '*.*' '^#!.*python' {.,extensions/*}/tests/bench || true # an extension may be missing
 }
 
-javascript_files() { sources '*.js' '*.mjs' '*.ts' '*.mts' '*.html'; }
+script_files() { sources '*.[jt]s' '*.[cm][jt]s'; }
+
+javascript_files() { script_files && sources '*.html'; }
 
 shell_files() {
     sources '*.sh'
@@ -94,8 +98,7 @@ clang_format() {
 
 # format_c [FORMATTER]
 format_c() {
-    sources '*.[ch]' '*.cc' '*.[ch]pp' |
-        on_files -P "$processors" -n 100 "${1:-$(clang_format)}" --Werror "$(by_mode --dry-run -i)"
+    c_files | on_files -P "$processors" -n 100 "${1:-$(clang_format)}" --Werror "$(by_mode --dry-run -i)"
 }
 
 lint_c() { python3 tests/include_table.py; }
@@ -108,7 +111,7 @@ prettier() {
     on_files "$npm_prefix/node_modules/.bin/prettier" --log-level warn "$(by_mode --check --write)" "$@"
 }
 
-format_javascript() { javascript_files | prettier; }
+format_javascript() { { javascript_files && sources '*.css'; } | prettier; }
 
 lint_javascript() {
     javascript_files |
@@ -194,6 +197,7 @@ lint_quick() {
 lint_all() {
     check_languages "${languages[@]}"
     check "format c: the same with Debian 13's clang-format" format_c clang-format-19
+    analyse_all
 }
 
 # format_and_lint [--check] [LANGUAGE...]

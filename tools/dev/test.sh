@@ -47,7 +47,7 @@ test_sanitized() {
 ci_parts=(lint system asan tsan cost unit)
 
 declare -A part_packages=(
-    [lint]="build fmt fmt13 rust go shell"
+    [lint]="build test typescript fmt fmt13 tidy rust go shell"
     [system]="build test typescript node system"
     [asan]="build test typescript node system sanitize"
     [tsan]="build test typescript node system sanitize"
@@ -57,6 +57,7 @@ declare -A part_packages=(
 
 # The build that a part needs, as "NAME=COMMAND".
 declare -A part_build=(
+    [lint]="build: generated headers=compile_headers"
     [system]="build: gcc=compile_quick enabled"
     [asan]="build/asan: clang=compile_asan explore extended"
     [tsan]="build/tsan: clang=compile_tsan extended"
@@ -94,11 +95,9 @@ part_unit() {
     title="tests outside tests/system" suites build "$jobs" --no-suite smoke --no-suite system --no-suite extended
 }
 
-# start_build_for PART: starts the part's build in the background, if it needs one
+# start_build_for PART: starts the part's build in the background
 start_build_for() {
-    local build=${part_build[$1]:-} compile
-    [ -n "$build" ] || return 0
-
+    local build=${part_build[$1]} compile
     read -ra compile <<<"${build#*=}"
     start_check "${build%%=*}" "${compile[@]}"
 }
@@ -112,7 +111,7 @@ test_parts() {
     start_build_for "$1"
     for part; do
         is_built=true
-        if [ -n "${part_build[$part]:-}" ]; then finish_check || is_built=false; fi
+        finish_check || is_built=false
 
         shift
         if [ $# -gt 0 ]; then start_build_for "$1"; fi

@@ -19,13 +19,13 @@ export default [
       ],
     },
   },
-  { files: ['**/*.{js,mjs}'], languageOptions: { globals: globals.node } },
+  { files: ['**/*.{js,cjs,mjs}'], languageOptions: { globals: globals.node } },
   { files: ['**/*.html'], plugins: { html }, languageOptions: { globals: globals.browser } },
   { files: ['server/api/monitoring/page.js'], languageOptions: { globals: globals.browser } },
   // Puppeteer runs some functions of this file inside the page.
   { files: ['tests/system/browser/*.js'], languageOptions: { globals: globals.browser } },
   ...typescript.config({
-    files: ['**/*.{ts,mts}'],
+    files: ['**/*.{ts,cts,mts}'],
     extends: [typescript.configs.recommended],
     rules: {
       '@typescript-eslint/no-unused-vars': unusedVariables,
