@@ -6,8 +6,6 @@
 
 #include "server/node/apply/children.h"
 
-enum { ITERATION_BYTES_MAX = 1 << 20 }; /* copied for a child in one iteration or JOB_STATE, but at least one entry */
-
 /* A call that has timed out gets this long to record its backtrace. */
 #define CHILD_BACKTRACE_NS (2000 * NODE_MS)
 
@@ -110,10 +108,13 @@ void child_state_ready(struct child *child);
 /* Drop the rest of the snapshot that this child is writing. */
 void stream_drop(struct apply *apply, struct child_private *c);
 
-/* Moves the records of a snapshot from the child to their receiver. */
-void child_stream(struct apply *apply, struct child_private *c);
+/* Handles the first record of a snapshot that the child writes, and chooses the receiver, c->sink. Without a
+ * receiver, the snapshot is read and dropped. Returns false if the receiver is busy, or if the record is invalid;
+ * the latter also marks the mailbox as broken, which ends the child. */
+bool stream_begin(struct apply *apply, struct child_private *c, const struct mailbox_record *record);
 
-/* Passes on the results of flushes and compactions. */
-void child_follow_tables(struct apply *apply, struct child_private *c);
+/* Passes a further record of the snapshot to its receiver. Returns false if the receiver has no space, or the record
+ * is invalid. */
+bool stream_forward(struct apply *apply, struct child_private *c, const struct mailbox_record *record);
 
 #endif

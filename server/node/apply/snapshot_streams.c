@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* snapshot_streams.c - passes each snapshot that a child writes to its receiver: snapshots.c, or another child.
- * Thread: loop. Owns: the node's end of the mailbox `state`, and the fields of a child that describe its stream.
+ * Thread: loop. Owns: the fields of a child that describe its stream.
  *
- * A child writes one snapshot at a time, as records in that mailbox. The first record states the purpose, which decides
- * the receiver. A snapshot without a receiver is still read to its end, so that the child can write the next one.
- * The records are untrusted: an invalid one marks the mailbox as broken, and blame.c then ends the child (X1). */
+ * A child writes one snapshot at a time, as records in the mailbox `state`, which children.c polls. The first record
+ * states the purpose, which decides the receiver. A snapshot without a receiver is still read to its end, so that the
+ * child can write the next one. The records are untrusted: an invalid one marks the mailbox as broken, and blame.c then
+ * ends the child (X1). */
 #include <stdio.h>
 #include <string.h>
 
@@ -43,10 +44,7 @@ void stream_drop(struct apply *apply, struct child_private *c)
     c->successor = NULL;
 }
 
-/* Handles the first record of a snapshot that the child writes, and chooses the receiver, c->sink. Without a
- * receiver, the snapshot is read and dropped. Returns false if the receiver is busy, or if the record is invalid;
- * the latter also marks the mailbox as broken, which ends the child. */
-static bool stream_begin(struct apply *apply, struct child_private *c, const struct mailbox_record *record)
+bool stream_begin(struct apply *apply, struct child_private *c, const struct mailbox_record *record)
 {
     struct state_begin begin = {.purpose = STATE_UNWANTED};
     if (record->count == sizeof begin) memcpy(&begin, record->bytes, sizeof begin);
@@ -95,9 +93,7 @@ static bool stream_begin(struct apply *apply, struct child_private *c, const str
     return true;
 }
 
-/* Passes a further record of the snapshot to its receiver. Returns false if the receiver has no space, or the record
- * is invalid. */
-static bool stream_forward(struct apply *apply, struct child_private *c, const struct mailbox_record *record)
+bool stream_forward(struct apply *apply, struct child_private *c, const struct mailbox_record *record)
 {
     struct child *successor = c->successor != NULL ? &c->successor->child : NULL;
     const bool is_flush = c->child.tables.flush_generation != 0;
@@ -137,45 +133,4 @@ static bool stream_forward(struct apply *apply, struct child_private *c, const s
     c->successor = NULL;
     node_wake(apply, NODE_LOOP);
     return true;
-}
-
-void child_stream(struct apply *apply, struct child_private *c)
-{
-    struct mailbox *state = &c->child.channel.state;
-    struct mailbox_record record;
-    size_t bytes = 0;
-
-    /* Commands wait for the successor, so a snapshot for the disk must give way. */
-    if (c->wanted == STATE_FOR_SUCCESSOR && c->streaming == STATE_FOR_STORAGE) stream_drop(apply, c);
-
-    while (bytes < ITERATION_BYTES_MAX && mailbox_peek(state, &record)) {
-        bool is_first = c->streaming == STATE_UNWANTED;
-        bool is_taken = is_first ? stream_begin(apply, c, &record) : stream_forward(apply, c, &record);
-        if (!is_taken) break;
-
-        mailbox_pass(state);
-        bytes += MAILBOX_RECORD_HEADER_BYTES + record.count;
-    }
-
-    if (bytes > 0 && mailbox_release(state)) c->child.process->wake(c->child.process, RUNNER_WRITER);
-    if (bytes >= ITERATION_BYTES_MAX) node_wake(apply, NODE_LOOP);
-}
-
-void child_follow_tables(struct apply *apply, struct child_private *c)
-{
-    struct child *child = &c->child;
-    const uint64_t generation = child->tables.flush_generation;
-    if (generation == 0 && child->tables.manifest.count == 0) return;
-
-    /* A successor does not wait for the disk. The runner then keeps its memtable, which is always safe. */
-    const bool is_streamed = generation != 0 && c->streaming == STATE_UNWANTED;
-    const bool is_over = is_streamed && (!node_snapshots_busy(apply) || c->wanted == STATE_FOR_SUCCESSOR);
-    const struct manifest *spilled = is_over ? node_spill_result(apply, generation) : NULL;
-
-    if (is_over && node_flush_rejected(apply) == generation)
-        child_blame(apply, child, (struct machine_fault){CALL_SNAPSHOT, CAUSE_GARBAGE, 0},
-                    "the map in memory is corrupt: a state machine must not write to the bytes that lockstep_get() and "
-                    "lockstep_next() return");
-    else if (child_tables_step(apply, child, is_over, spilled) == FLUSH_STORED)
-        c->has_written = true;
 }
