@@ -12,6 +12,9 @@
 #define ADVICE_POWER_LOST                                                                                              \
     "if a majority is still running, give this node an empty directory and run member replace; if the hosts of a "     \
     "majority went down too, keep their data and run lockstep recover --config FILE --node NAME on one of them"
+#define ADVICE_TRUNCATED                                                                                               \
+    "votes or log entries may be lost; give the node an empty directory and run member replace; if the majority is "   \
+    "lost too, keep this directory, which lockstep recover and backup create --stale still accept"
 /* For a directory whose data.mdb, journal and boot do not belong together. */
 #define ADVICE_TIMES                                                                                                   \
     "the files of this directory are from different times, so votes or log entries may be lost; " ADVICE_LOST

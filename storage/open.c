@@ -454,6 +454,13 @@ static int journal_find(struct opening *o)
     if (rc == 0 && !o->has_table) rc = journal_create(disk, o->journal_directory, s->log.table.journal_id);
     if (rc == 0) rc = journal_open(&s->journal.file, disk, o->journal_directory, false);
 
+    /* A new incarnation needs a journal to write to. The replay still finds an empty one truncated. */
+    if (rc == 0 && journal_lacks_header(&s->journal.file) && o->options->new_incarnation != NULL) {
+        journal_close(&s->journal.file);
+        rc = journal_create(disk, o->journal_directory, s->log.table.journal_id);
+        if (rc == 0) rc = journal_open(&s->journal.file, disk, o->journal_directory, false);
+    }
+
     switch (rc) {
     case 0: break;
     case LOCKSTEP_ENOTFOUND:
@@ -476,7 +483,7 @@ static int journal_find(struct opening *o)
                               lockstep_error_text(rc), ADVICE_DISK);
     }
 
-    if (s->journal.file.id != s->log.table.journal_id)
+    if (s->journal.file.id != s->log.table.journal_id && !journal_lacks_header(&s->journal.file))
         return opening_refuse(o, LOCKSTEP_EFOREIGN,
                               "the journal in %s belongs to another directory; correct journal_dir, or %s",
                               o->journal_directory, ADVICE_LOST);
@@ -526,6 +533,19 @@ static int opening_replay_with_fallback(struct opening *o)
 
     o->result->missing_count = 0;
     return opening_replay(o);
+}
+
+/* A node with a truncated journal may have lost promises, so only a new incarnation may use its data (J15). */
+static int opening_check_truncation(struct opening *o)
+{
+    if (!o->recovery.truncated) return 0;
+    if (o->options->new_incarnation == NULL)
+        return opening_refuse(o, LOCKSTEP_ECORRUPT, "its journal was truncated: " ADVICE_TRUNCATED);
+
+    /* This start extends the file, which hides the truncation. Record it in `boot` first. Otherwise a crash in the
+     * middle of `recover` would leave a directory that looks intact, and the node could vote in the old cluster. */
+    o->next.truncated = true;
+    return 0;
 }
 
 /* --- configurations ----------------------------------------------------------------------------------------------- */
@@ -883,6 +903,7 @@ static int boot_commit(struct opening *o)
 
     struct table_state next = s->log.table;
     next.boot = o->boot.boot;
+    next.keeps_spare_page = true;
     next.shape = s->shape;
     next.checkpoint = o->recovery.end;
     next.hard_state = o->recovery.hard_state;
@@ -1069,6 +1090,7 @@ static int open_steps(struct opening *o)
     if (rc == 0) rc = table_last(o);
     if (rc == 0) rc = journal_find(o);
     if (rc == 0) rc = opening_replay_with_fallback(o);
+    if (rc == 0) rc = opening_check_truncation(o);
     if (rc == 0 && o->restarts_log) rc = replacement_restart_log(o);
     if (rc == 0) rc = recovered_runs(o, &run_count);
     if (rc == 0) rc = memory_open(o, entry_bytes_max);
@@ -1102,6 +1124,7 @@ static int open_steps(struct opening *o)
     /* Old snapshot files may be removed only now that the state record is final. */
     if (rc == 0) rc = snapshots_recover(o);
     o->next.host_boot = o->host_boot;
+    o->next.truncated = false;
     if (rc == 0) rc = boot_store(o, o->boot.boot); /* last: from now on, a crash of the host can lose promises */
     if (rc != 0) return rc;
 

@@ -97,8 +97,8 @@ struct storage_options {
     const struct storage_patch *patches; /* entries from other nodes that replace corrupt entries */
     uint32_t patch_count;
     /* Begin the cluster's next incarnation, with this member alone; all entries here then count as committed. NULL = no
-     * new incarnation. This also works in a directory that counts as wiped: its log ends at the first unreadable frame
-     * of the journal. */
+     * new incarnation. This also works in a directory that counts as wiped, or whose journal was truncated: its log
+     * ends at the first unreadable frame. */
     const struct incarnation *new_incarnation;
     /* J7: put this snapshot in force, in place of the newest one and of all entries up to its own, corrupt or not. The
      * votes stay, and so do later entries that can still be committed. ECORRUPT: the snapshot is older than the log, or

@@ -82,9 +82,23 @@ static void create_warn_of_tail(const struct inspect_view *v)
             v->commit + 1, v->last);
 }
 
-/* Back up the data directory of a stopped node. ret_left_out: the number of its entries that the backup lacks. */
+/* Why the directory has lost the newest part of its log; NULL = it has not. */
+static const char *create_tail_loss(const struct inspect_view *v)
+{
+    if (v->truncated) return "this node's journal was truncated";
+    if (v->power_lost) return "this node's host crashed, and durability \"os\" does not flush the journal";
+    return NULL;
+}
+
+/* What a backup of a stopped node lacks. */
+struct backup_omissions {
+    uint64_t entries;   /* that the directory has */
+    bool has_lost_tail; /* the directory itself has lost an unknown number of entries */
+};
+
+/* Back up the data directory of a stopped node. */
 static int create_offline(const struct cli *cli, const struct backup_target *target, struct backup_summary *ret,
-                          uint64_t *ret_left_out)
+                          struct backup_omissions *ret_omissions)
 {
     struct inspection *inspection;
     char why[BACKUP_WHY_BYTES];
@@ -105,9 +119,19 @@ static int create_offline(const struct cli *cli, const struct backup_target *tar
                         diverged_at);
     }
 
+    const char *loss = create_tail_loss(v);
+    if (loss != NULL && cli->values[CREATE_STALE] == NULL && inspect_is_salvageable(inspection)) {
+        inspect_close(inspection);
+        return cli_fail(cli, EXIT_DIVERGED, cli->command->name,
+                        "make the backup from another node; if none is left, add --stale to back up what remains",
+                        "%s, so acknowledged commands may be lost", loss);
+    }
+
     int rc = backup_create(inspection, target, cli_wall_ns(), show_replay_progress, ret, why, sizeof why);
     if (rc == 0 && v->last > v->commit) create_warn_of_tail(v);
-    if (rc == 0) *ret_left_out = v->last - v->commit;
+    if (rc == 0 && loss != NULL)
+        fprintf(stderr, "warning: %s: acknowledged commands after entry %" PRIu64 " may be lost\n", loss, v->last);
+    if (rc == 0) *ret_omissions = (struct backup_omissions){v->last - v->commit, loss != NULL};
 
     inspect_close(inspection);
     return rc == 0 ? EXIT_OK : offline_fail(cli, rc, why);
@@ -162,8 +186,8 @@ static int create_run(struct cli *cli)
 
     int code = backup_path_check(cli, path);
     if (code != EXIT_OK) return code;
-    if (is_offline && (cli->to != NULL || cli->values[CREATE_STALE] != NULL))
-        return cli_fail(cli, EXIT_USAGE, what, "omit the directory", "--from and --stale are for a running cluster");
+    if (is_offline && cli->to != NULL)
+        return cli_fail(cli, EXIT_USAGE, what, "omit the directory", "--from is for a running cluster");
     if (!is_offline && cli->values[CREATE_JOURNAL] != NULL)
         return cli_fail(cli, EXIT_USAGE, what, "name its directory", "--journal is for a stopped node");
 
@@ -195,8 +219,8 @@ static int create_run(struct cli *cli)
         signal(SIGTERM, create_on_signal);
     }
 
-    uint64_t left_out = 0;
-    code = is_offline ? create_offline(cli, &target, &summary, &left_out) : create_online(cli, &target, &summary);
+    struct backup_omissions omissions = {0};
+    code = is_offline ? create_offline(cli, &target, &summary, &omissions) : create_online(cli, &target, &summary);
     if (target.stream != NULL && fclose(target.stream) != 0 && code == EXIT_OK)
         code = cli_fail(cli, EXIT_FAILED, what, "check the disk", "standard output cannot be written: %s",
                         strerror(errno));
@@ -204,7 +228,8 @@ static int create_run(struct cli *cli)
 
     if (cli->json) {
         Output__Backup *output = output_backup(target.path, &summary);
-        output->entries_left_out = left_out;
+        output->entries_left_out = omissions.entries;
+        output->tail_lost = omissions.has_lost_tail;
         output_print(output);
     } else {
         backup_summary_show(target.path, &summary);
@@ -582,8 +607,10 @@ static int restore_run(struct cli *cli)
 
 static const struct cli_flag create_flags[] = {
     [CREATE_TO] = {"to", "FILE", "the file to create, or with shards the directory; - for standard output"},
-    [CREATE_STALE] = {"stale", NULL,
-                      "back up one member's committed data, which may be out of date; works without a leader"},
+    [CREATE_STALE] =
+        {"stale", NULL,
+         "back up one member's committed data, which may be out of date; works without a leader, and for a "
+         "directory whose journal has lost its end"},
     [CREATE_ALONE] = {"alone", NULL, "back up only the shard in --from, to a file; implied by --stale"},
     [CREATE_JOURNAL] = {OFFLINE_JOURNAL_FLAG},
     {NULL, NULL, NULL},
@@ -622,7 +649,8 @@ const struct command command_backup_create = {
                "With shards, the backup is a directory that holds a consistent restore point for all shards. "
                "Clients are not blocked while it is taken.\n"
                "To back up a stopped node, pass its data directory as DIR. The directory is not modified. Entries "
-               "that the node does not know to be committed are left out, with a warning.\n"
+               "that the node does not know to be committed are left out, with a warning. If the node's journal was "
+               "truncated, or its host crashed at durability \"os\", add --stale to back up what remains.\n"
                "Exit status:\n"
                "  3  the cluster has no leader\n"
                "  5  DIR is in use, or the backup file already exists\n"

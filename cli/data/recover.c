@@ -32,12 +32,20 @@ static void recover_plan_show(const Output__RecoveryPlan *plan)
     if (plan->power_lost)
         puts("                      This host crashed, and at durability \"os\" the newest entries were only in its\n"
              "                      memory: the log ends where its journal cannot be read");
+    if (plan->journal_truncated)
+        puts("                      This node's journal was truncated, so later entries are lost even if they had\n"
+             "                      reached this node");
+
+    const char *restart = "  restart a majority of the members: then nothing is lost\n";
+    if (plan->journal_truncated)
+        restart = "  restart a majority without this node, and replace it: then nothing is lost\n";
+    if (plan->power_lost || (plan->journal_truncated && plan->n_left_behind < 2)) restart = "";
 
     printf(
         "better options, if possible\n"
         "%s  recover another survivor: choose the most up-to-date log, which has the highest term of the last entry,\n"
         "  and then the highest index; 'lockstep inspect' shows both\n",
-        plan->power_lost ? "" : "  restart a majority of the members: then nothing is lost\n");
+        restart);
 }
 
 /* `last` is the header of the last log entry. Its index is 0 if the log has no entries after its base. */
@@ -49,13 +57,14 @@ static Output__RecoveryPlan *recover_plan(const char *directory, const struct in
         RecoveryPlan, .directory = directory, .node = v->identity.name, .cluster = v->identity.bootstrap.cluster,
         .cluster_id = c->cluster_id, .last = v->last, .last_term = last->index != 0 ? last->term : v->table.base.term,
         .last_time_ns = last->index != 0 ? last->time_ns : v->table.base.time_ns, .commit = v->commit,
-        .power_lost = v->power_lost, .diverged_at = offline_diverged_at(directory, v));
+        .power_lost = v->power_lost, .journal_truncated = v->truncated,
+        .diverged_at = offline_diverged_at(directory, v));
     for (uint32_t i = 0; i < c->member_count; i++)
         if (c->members[i].id != v->identity.member_id) OUTPUT_ADD(output, left_behind, output_text(c->members[i].name));
     return output;
 }
 
-/* Build the recovery plan. Reject a directory that cannot be read completely. */
+/* Build the recovery plan. Reject a directory that has lost more than the tail of its journal. */
 static int recover_inspect(const struct cli *cli, const struct restore_options *options, Output__RecoveryPlan **ret)
 {
     const char *word = options->storage.directory;
@@ -68,14 +77,9 @@ static int recover_inspect(const struct cli *cli, const struct restore_options *
     const int verified = view->has_table ? inspect_verify_tables(inspection) : 0;
 
     struct entry_header last = {0};
-    size_t count;
-    (void)inspect_issues(inspection, &count);
-
-    /* A journal cut short by a power loss is reported as one issue, but is not corruption. */
-    const size_t expected_issues = view->power_lost ? 1 : 0;
     if (verified != 0)
         code = offline_fail(cli, verified, "out of memory; free some memory");
-    else if (count > expected_issues)
+    else if (!inspect_is_salvageable(inspection))
         code = cli_fail(cli, EXIT_DIVERGED, "recover",
                         "'lockstep inspect --verify' shows where; recover another survivor, or restore a backup",
                         "%s is corrupt", word);

@@ -454,9 +454,7 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
                   backup_progress_fn *progress, struct backup_summary *ret, char *why, size_t why_capacity)
 {
     const struct inspect_view *v = inspect_view(inspection);
-    size_t issues;
-    (void)inspect_issues(inspection, &issues);
-    if (issues != 0)
+    if (!inspect_is_salvageable(inspection))
         return text_fail(
             LOCKSTEP_ECORRUPT, why, why_capacity,
             "the directory is corrupt: 'lockstep inspect --verify' says where; make the backup from another node");

@@ -132,8 +132,8 @@ int backup_write_bytes(struct backup_writer *writer, const void *first, size_t f
 int backup_writer_close(struct backup_writer *writer, int error, char *why, size_t why_capacity);
 
 /* Write the committed state of a stopped node's directory. The caller must tell the user about any entries after the
- * inspection's commit index: they are left out, but may have been acknowledged.
- * Rejects a directory with issues (inspect.h), or without a needed file. ret: a summary of the backup.
+ * inspection's commit index: they are left out, but may have been acknowledged. The same goes for a lost tail.
+ * Rejects a directory that is not salvageable (inspect.h), or lacks a needed file. ret: a summary of the backup.
  * progress may be NULL.
  * EEXIST, ECORRUPT, EINVAL (the node was never part of a cluster), EIO, ENOSPC, ENOMEM. why: a sentence for the
  * user. */

@@ -6,8 +6,10 @@
  *
  * The file stores this record twice (record_file.h):
  *    0 magic u32   4 crc u32 (bytes 8..)   8 version u32   12 bytes u32 (whole record)   16 boot u64   24 stored u64
- *   32 journal_id u64   40 member_id u64   48 host_boot u64   56 promise_ns u64   64 clean u32   68 outdated u32
- *   72 format_level u32   76 earlier u32[] */
+ *   32 journal_id u64   40 member_id u64   48 host_boot u64   56 promise_ns u64   64 clean u32   68 outdated u16
+ *   70 truncated u16   72 format_level u32   76 earlier u32[]
+ *
+ * Releases before 0.6 read `truncated` as a part of `outdated`, and so reject such a directory, too. */
 #include "storage/directory/boot.h"
 
 #include <assert.h>

@@ -28,7 +28,8 @@ struct boot {
     uint64_t host_boot;  /* boot id of the host (disk.h) at this write; 0 = unknown, or a failed flush lost promises */
     uint64_t promise_ns; /* R5: how long a leader may rely on the last answer from this directory; 0 = no leases */
     uint32_t clean;      /* 1: the process flushed everything before its end, or had nothing to flush */
-    uint32_t outdated;   /* 1: this directory is an older copy: other members know newer promises of this node */
+    uint16_t outdated;   /* 1: this directory is an older copy: other members know newer promises of this node */
+    uint16_t truncated;  /* 1: an unfinished `recover` has found the journal truncated, and may have extended it */
     uint32_t format_level;              /* U9: the level in force, so that `config check` need not read the log */
     uint32_t earlier[BOOT_EARLIER_MAX]; /* random bits of the starts before `boot`, newest first */
 };

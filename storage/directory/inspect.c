@@ -60,6 +60,12 @@ __attribute__((format(printf, 6, 7))) static void issue_add(struct inspection *i
     va_end(arguments);
 }
 
+/* Set the effect of the issue that was added last. inspect_open() finds far fewer than ISSUES_MAX. */
+static void issue_set_effect(struct inspection *i, enum inspect_effect effect)
+{
+    i->issues[i->issue_count - 1].effect = effect;
+}
+
 static void issue_add_format(struct inspection *i, const char *file, uint64_t offset, raft_index index,
                              const char *what, uint32_t version)
 {
@@ -99,10 +105,12 @@ static void inspect_load_boot(struct inspection *i)
         v->has_identity ? (enum durability_level)v->identity.bootstrap.configuration.level : 0;
     (void)i->options.disk->host_boot(i->options.disk->context, &host_boot);
     i->view.power_lost = boot.stored != 0 && boot_counts_as_wiped(&boot, level, host_boot);
-    if (i->view.power_lost)
+    if (i->view.power_lost) {
         issue_add(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0,
                   "the host restarted without a clean stop of this node, or the directory was copied from another host "
                   "while in use: unflushed writes may be lost, so it counts as wiped; " ADVICE_POWER_LOST);
+        issue_set_effect(i, INSPECT_TAIL_LOST);
+    }
 
     if (boot.outdated) issue_add(i, LOCKSTEP_ECORRUPT, "boot", UINT64_MAX, 0, "%s", ADVICE_OUTDATED);
     if (v->has_identity && boot.member_id != v->identity.member_id)
@@ -204,7 +212,7 @@ static void inspect_load_journal(struct inspection *i)
 
     /* Without the state record there is no checkpoint to replay from. */
     if (!v->has_table) return;
-    if (i->journal.id != v->table.journal_id) {
+    if (i->journal.id != v->table.journal_id && !journal_lacks_header(&i->journal)) {
         issue_add(i, LOCKSTEP_EFOREIGN, "journal", 0, 0,
                   "belongs to another directory; specify the correct journal, or %s", ADVICE_LOST);
         return;
@@ -219,13 +227,22 @@ static void inspect_load_journal(struct inspection *i)
 
         /* The message begins with the corrupt file's name, which an issue carries in a separate field. */
         static const char log_prefix[] = "log: ", journal_prefix[] = "journal: ";
-        if (strncmp(why, log_prefix, strlen(log_prefix)) == 0)
+        const bool is_in_log = strncmp(why, log_prefix, strlen(log_prefix)) == 0;
+        if (is_in_log)
             issue_add(i, rc, "data.mdb", UINT64_MAX, 0, "%s", why + strlen(log_prefix));
         else if (strncmp(why, journal_prefix, strlen(journal_prefix)) == 0)
             issue_add(i, rc, "journal", offset, 0, "%s", why + strlen(journal_prefix));
         else
             issue_add(i, rc, "journal", offset, 0, "%s", why);
+
+        if (is_in_log || i->recovery.missing.index != 0) issue_set_effect(i, INSPECT_REPAIRABLE);
         return;
+    }
+
+    v->truncated = i->recovery.truncated;
+    if (v->truncated) {
+        issue_add(i, LOCKSTEP_ECORRUPT, "journal", UINT64_MAX, 0, "was truncated: " ADVICE_TRUNCATED);
+        issue_set_effect(i, INSPECT_TAIL_LOST);
     }
 
     v->has_tail = true;
@@ -343,11 +360,16 @@ int inspect_open(const struct inspect_options *options, struct inspection **ret,
     i->options = *options;
     if (i->options.journal_directory == NULL) i->options.journal_directory = i->options.directory;
 
-    /* As long as the directory could be locked, a bad identity is only an issue. */
-    int rc = identity_look(options->disk, options->directory, &i->directory, &i->view.identity, why, why_capacity);
-    if (i->directory == NULL) {
-        inspect_close(i);
-        return rc;
+    int rc = 0;
+    if (options->identity != NULL) {
+        i->view.identity = *options->identity;
+    } else {
+        /* As long as the directory could be locked, a bad identity is only an issue. */
+        rc = identity_look(options->disk, options->directory, &i->directory, &i->view.identity, why, why_capacity);
+        if (i->directory == NULL) {
+            inspect_close(i);
+            return rc;
+        }
     }
 
     i->view.has_identity = rc == 0;
@@ -381,6 +403,13 @@ const struct inspect_issue *inspect_issues(const struct inspection *i, size_t *r
 {
     *ret_count = i->issue_count;
     return i->issues;
+}
+
+bool inspect_is_salvageable(const struct inspection *i)
+{
+    for (size_t k = 0; k < i->issue_count; k++)
+        if (i->issues[k].effect != INSPECT_TAIL_LOST) return false;
+    return true;
 }
 
 /* --- entries ----------------------------------------------------------------------------------------------- */

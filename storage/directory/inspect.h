@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* inspect.h - examine a data directory while no node runs: read its content and find corruption.
  *   - Nothing is written or repaired. The result is the state that the next start would find.
- *   - The directory stays locked, so no node can start there.
+ *   - The directory stays locked, so no node can start there, unless the caller supplies the identity.
  *   - Corruption is not an error: each corrupt place becomes an issue, and the intact parts are still read.
  * Thread: the caller's; one at a time. Owns: the lock and the open files. Allocates. */
 #ifndef LOCKSTEP_STORAGE_DIRECTORY_INSPECT_H
@@ -30,6 +30,16 @@ struct inspect_options {
     const char *journal_directory; /* NULL = directory */
     const struct disk *disk;
     const struct kv *kv;
+    /* From identity_peek(), to take no lock. If a node then writes to the directory, the result is meaningless, and
+     * LMDB may crash. NULL = lock the directory and read its identity. */
+    const struct identity *identity;
+};
+
+/* What an issue that inspect_open() finds means for the use of the directory. */
+enum inspect_effect {
+    INSPECT_UNUSABLE,
+    INSPECT_REPAIRABLE, /* a start tries to fetch the data from other members */
+    INSPECT_TAIL_LOST,  /* a start is rejected, but a new incarnation or a stale backup can use what remains */
 };
 
 /* A problem in the directory. */
@@ -39,6 +49,7 @@ struct inspect_issue {
     uint64_t offset;  /* within the file; UINT64_MAX = unknown, or the whole file */
     raft_index index; /* of the corrupt entry; 0 = none, or unknown */
     char text[512];   /* the problem and the next step */
+    enum inspect_effect effect;
 };
 
 /* The content of the directory. A part is set only if its has_ flag is; otherwise an issue says why, or the node never
@@ -51,6 +62,7 @@ struct inspect_view {
     /* The host went down with durability "os"; also an issue. The other fields are as a new incarnation
      * would find them. */
     bool power_lost;
+    bool truncated; /* the journal was truncated; otherwise like power_lost */
     struct identity identity;
     struct boot boot;
     struct table_state table;
@@ -73,6 +85,8 @@ void inspect_close(struct inspection *inspection); /* takes NULL */
 /* Both results are valid until inspect_close(). inspect_verify() may add issues. */
 const struct inspect_view *inspect_view(const struct inspection *inspection);
 const struct inspect_issue *inspect_issues(const struct inspection *inspection, size_t *ret_count);
+/* Whether there is no issue, or only the loss of the journal's tail. */
+bool inspect_is_salvageable(const struct inspection *inspection);
 
 /* Read and check all data that is still in use: each entry of the log and its link to the previous entry, term runs,
  * configurations, the snapshot and its SSTables. O(bytes). ENOMEM. */

@@ -3,10 +3,11 @@
  *
  * A member cannot start without these records, so they are protected in two ways. Replacing the file by rename
  * protects against a crash during the write. A second copy in the second half of the file protects
- * against a page that goes bad later. */
+ * against a page that goes bad later, or the loss of the file's end. */
 #include "storage/directory/record_file.h"
 
 #include <stdio.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "base/crc32c.h"
@@ -64,7 +65,11 @@ static int copies_read(const struct disk *disk, struct disk_file *file, uint64_t
     int rc = copy_read(disk, file, 0, size / 2, parse, context, &sum);
     int other = copy_read(disk, file, size / 2, size / 2, is_unreadable(rc) ? parse : NULL, context, &other_sum);
     *ret_alike = !is_unreadable(rc) && !is_unreadable(other) && sum == other_sum;
-    return is_unreadable(rc) ? other : rc;
+    if (!is_unreadable(rc)) return rc;
+    if (other != LOCKSTEP_ECORRUPT) return other;
+
+    /* In a truncated file, the first copy extends past the middle. */
+    return copy_read(disk, file, 0, MIN(size, RECORD_FILE_BYTES_MAX), parse, context, &sum);
 }
 
 int record_file_read(const struct disk *disk, const char *directory, const char *name,

@@ -67,6 +67,12 @@ void journal_next(const struct journal_shape *shape, const struct journal_place 
     *ret_offset = wraps ? FIRST_OFFSET : last->offset;
 }
 
+uint64_t journal_bytes_with_spare(const struct journal_shape *shape, uint64_t frame_end)
+{
+    /* A frame at the very end of a lap needs none, because its successor is at the beginning of the file. */
+    return MIN(frame_end + FRAME_PAGE_BYTES, shape->bytes);
+}
+
 struct journal_place journal_bootstrap(void)
 {
     return (struct journal_place){.lap = 1, .offset = FIRST_OFFSET};
@@ -104,6 +110,8 @@ int journal_open(struct journal *journal, const struct disk *disk, const char *d
 
     rc = disk->size(journal->file, &journal->filled_bytes);
     if (rc != 0) goto fail;
+    if (journal_lacks_header(journal)) return 0;
+
     rc = disk->pread(journal->file, &header, sizeof header, 0, &count);
     if (rc != 0) goto fail;
 
@@ -124,6 +132,11 @@ fail:
     journal_close(journal);
     journal->version = version;
     return rc;
+}
+
+bool journal_lacks_header(const struct journal *journal)
+{
+    return journal->filled_bytes < sizeof(struct file_header);
 }
 
 void journal_close(struct journal *journal)
@@ -197,7 +210,7 @@ int journal_append(struct journal *journal, struct frame_header *header, struct 
     uint64_t padding = bytes - header->header_bytes - header->entries_bytes;
     parts[part_count + 1] = (struct iovec){.iov_base = fill_zeros, .iov_len = padding};
 
-    int rc = fill_up_to(journal, offset + bytes);
+    int rc = fill_up_to(journal, journal_bytes_with_spare(&journal->shape, offset + bytes));
     if (rc != 0) return rc;
     rc = journal->disk->pwritev(journal->file, parts, part_count + 2, offset);
     if (rc != 0) return rc;

@@ -8,7 +8,9 @@
  * J1, J2: each frame takes fresh pages, chains to the previous frame, and once acknowledged stays until reclaimed.
  * R8, J8: every error is final except ENOSPC, after which the same frame is written again later.
  * The file is filled with zeros in steps ahead of the first lap, because flushing a growing file costs almost twice
- * as much. */
+ * as much.
+ * J15: a frame is written only when the file has a spare page after it, so no crash leaves frames that run into the end
+ * of the file. */
 #ifndef LOCKSTEP_STORAGE_LOG_JOURNAL_H
 #define LOCKSTEP_STORAGE_LOG_JOURNAL_H
 
@@ -45,7 +47,7 @@ struct journal {
     struct disk_file *file;
     bool unflushed;   /* durability "os": frames are written without a flush; only journal_flush() flushes */
     uint32_t version; /* of page 0; the only field that is set after EVERSION */
-    uint64_t id;
+    uint64_t id;      /* 0 if journal_lacks_header() */
     struct journal_shape shape;
     struct journal_place last; /* after the last written frame */
     uint64_t filled_bytes;     /* the file is written or filled with zeros up to here */
@@ -63,6 +65,8 @@ uint64_t journal_lsn(const struct journal_shape *shape, uint64_t lap, uint64_t o
 /* The place where the frame after `last` begins. */
 void journal_next(const struct journal_shape *shape, const struct journal_place *last, uint64_t *ret_lap,
                   uint64_t *ret_offset);
+/* The least size of a file with a spare page after a frame that ends at this offset. */
+uint64_t journal_bytes_with_spare(const struct journal_shape *shape, uint64_t frame_end);
 /* The place before the first frame of a new journal. */
 struct journal_place journal_bootstrap(void);
 
@@ -72,6 +76,8 @@ int journal_create(const struct disk *disk, const char *directory, uint64_t id);
 /* Flush the file, drop its cached pages, then read its first page (J3). read_only: the caller will not write.
  * ENOTFOUND, ECORRUPT (no journal), EVERSION, EIO, ENOMEM. */
 int journal_open(struct journal *journal, const struct disk *disk, const char *directory, bool read_only);
+/* Whether the open file was truncated within its first page. It can be replayed, but not appended to. */
+bool journal_lacks_header(const struct journal *journal);
 void journal_close(struct journal *journal); /* takes a zeroed struct, too */
 /* Set the place, shape and boot for the next frame. */
 void journal_start(struct journal *journal, const struct journal_shape *shape, const struct journal_place *place,

@@ -7,6 +7,8 @@
  * flushed. If it was, the replay continues after the frame, and leaves placeholders (holes) for the lost entries.
  * fill_holes() replaces them with patches, which are copies from other members, or reports which entries to fetch.
  *
+ * A truncation of the file removes the evidence together with the frames. It shows in the file's size instead.
+ *
  * The replay builds a list of consecutive entries. At the end, those above the last entry in data.mdb are the result,
  * the live tail. Until then the list may start lower, because frames after the checkpoint can hold older versions of
  * entries that data.mdb has. Later frames then bring the versions that were committed:
@@ -55,7 +57,7 @@ struct replay {
     struct journal_place at;       /* after the last replayed frame */
     struct journal_place hole;     /* before the first frame whose entries are missing */
     bool holed;                    /* the list has missing entries; entries below them may have been overwritten, too */
-    bool power_lost;               /* the host crashed while frames were not being flushed */
+    bool tail_lost;                /* by a truncation, or a crash of the host while frames were not being flushed */
     bool skipping;                 /* entries are dead until the record of the install that the state record names */
     bool at_crc_known;             /* false after a frame whose header is corrupt */
     uint8_t *buffer;               /* for a frame */
@@ -281,6 +283,22 @@ static int evidence_collect(struct replay *r, struct evidence *ret)
         if (count < SCAN_BYTES) break;
     }
     return 0;
+}
+
+/* Whether the file is shorter than any crash can leave it. Its size is flushed before a frame is written, and includes
+ * a spare page after that frame (J15). A truncation further on removes only zeros, or frames before the checkpoint.
+ * Without the spare page, a truncation at the beginning of a frame looks like the end of the journal. */
+static bool replay_is_truncated(const struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
+{
+    uint64_t least_bytes = bad->offset;
+    if (bad->header_good)
+        least_bytes += frame_bytes(&bad->header);
+    else if (evidence->flushed)
+        least_bytes += FRAME_PAGE_BYTES;
+    if (r->state->keeps_spare_page) least_bytes = journal_bytes_with_spare(&r->state->shape, least_bytes);
+
+    /* If the bad frame begins a lap, the previous frame ends later in the file. */
+    return r->journal->filled_bytes < MAX(least_bytes, r->at.offset);
 }
 
 /* Reject a directory in which one file was replaced with an older copy, and so has forgotten promises. Each of the
@@ -703,11 +721,19 @@ static int replay_frames(struct replay *r)
         }
 
         /* Unflushed frames reach the disk in any order, so after a power loss later frames prove nothing. */
-        if (r->power_lost) return 0;
+        if (r->tail_lost) return 0;
 
         struct evidence evidence;
         rc = evidence_collect(r, &evidence);
-        if (rc == 0) rc = times_check(r, &evidence);
+        if (rc != 0) return rc;
+
+        if (replay_is_truncated(r, &frame, &evidence)) {
+            r->out->truncated = true;
+            r->tail_lost = true;
+            return 0;
+        }
+
+        rc = times_check(r, &evidence);
         if (rc != 0) return rc;
         if (!evidence.flushed) return 0; /* a torn tail: the node has not promised any of it yet */
 
@@ -811,11 +837,11 @@ static int replay_finish(struct replay *r)
             if (rc != 0) return rc;
         }
 
-        /* After a power loss, a mismatch means that the frames which replaced these entries never reached the disk.
-         * data.mdb holds only committed entries, so it is right, and the whole list is dead. Without a power loss,
-         * the two files cannot belong together. */
-        if (held != last->crc && r->power_lost) skip = r->list_count;
-        if (held != last->crc && !r->power_lost)
+        /* If the journal's tail is lost, a mismatch means that the frames which replaced these entries were in it.
+         * data.mdb holds only committed entries, so it is right, and the whole list is dead. Otherwise the two files
+         * cannot belong together. */
+        if (held != last->crc && r->tail_lost) skip = r->list_count;
+        if (held != last->crc && !r->tail_lost)
             return replay_refuse(r, LOCKSTEP_ECORRUPT,
                                  "journal: its entry %" PRIu64 " does not match data.mdb: " ADVICE_TIMES, last->index);
 
@@ -841,7 +867,7 @@ int recovery_replay(const struct journal *journal, const struct kv *kv, struct k
                     const struct storage_patch *patches, uint32_t patch_count, bool power_lost, struct recovery *ret,
                     char *why, size_t why_capacity)
 {
-    *ret = (struct recovery){.hard_state = state->hard_state};
+    *ret = (struct recovery){.hard_state = state->hard_state, .truncated = boot != NULL && boot->truncated};
     struct replay r = {.journal = journal,
                        .kv = kv,
                        .txn = txn,
@@ -854,7 +880,7 @@ int recovery_replay(const struct journal *journal, const struct kv *kv, struct k
                        .why = why,
                        .why_capacity = why_capacity,
                        .at = state->checkpoint,
-                       .power_lost = power_lost,
+                       .tail_lost = power_lost || ret->truncated,
                        .skipping = state->install_index != 0,
                        .at_crc_known = true};
 

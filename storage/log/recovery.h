@@ -3,6 +3,7 @@
  * index.
  * Thread: the opener's. Reads only; storage_open() then makes the result durable (J3).
  * J2: flushed_seq tells a corrupt frame from a torn tail. J7: patches supply the missing entries.
+ * J15: frames that run into the end of the file prove that it was truncated.
  * J4: the frames after the checkpoint are replayed in order. The higher term wins; within a term, a vote wins over no
  * vote. */
 #ifndef LOCKSTEP_STORAGE_LOG_RECOVERY_H
@@ -35,6 +36,9 @@ struct recovery {
     struct recovery_entry *entries; /* entries that are not in data.mdb, ascending; free() */
     size_t entry_count;
     uint64_t entries_bytes;
+    /* The journal was truncated, and the result is what remains. Promises may be lost, so only a new incarnation or a
+     * stale backup may use it. */
+    bool truncated;
     struct storage_missing missing; /* after ECORRUPT: the entries to supply; index 0 = no entry would help */
 };
 
@@ -44,7 +48,7 @@ struct recovery {
  * power_lost  the host went down before frames were flushed: the first unreadable frame ends the journal, even if
  *             frames follow. Where data.mdb contradicts an older frame, data.mdb is right
  * why         on error a message for the user that names the corruption
- * ECORRUPT, EVERSION, EIO, ENOMEM. Allocates. */
+ * ECORRUPT, EVERSION, EIO, ENOMEM. A truncation is not an error: check ret->truncated. Allocates. */
 int recovery_replay(const struct journal *journal, const struct kv *kv, struct kv_txn *txn,
                     const struct table_state *state, const struct entry_base *stored, const struct boot *boot,
                     const struct storage_patch *patches, uint32_t patch_count, bool power_lost, struct recovery *ret,

@@ -18,7 +18,11 @@ enum {
 };
 
 struct place_bytes {
-    uint64_t seq, boot, lap, offset;
+    uint64_t seq;
+    /* The complement of the record's `boot` if that start keeps a spare page. Releases before 0.6 accept any value, and
+     * never write this one. So the mark needs no format level, and lapses when such a release starts. */
+    uint64_t spare_mark;
+    uint64_t lap, offset;
     uint32_t crc;
 } __attribute__((packed));
 
@@ -87,13 +91,14 @@ int table_state_read(const struct kv *kv, struct kv_txn *txn, struct table_state
                                 .member_id = bytes.member_id,
                                 .journal_id = bytes.journal_id,
                                 .boot = bytes.boot,
+                                .keeps_spare_page = bytes.checkpoint.spare_mark == ~bytes.boot,
                                 .shape = {.bytes = bytes.journal_bytes, .frame_bytes_max = bytes.frame_bytes_max},
                                 .hard_state = {.term = bytes.term, .vote = bytes.vote},
                                 .base = base_from_bytes(&bytes.base),
                                 .last_index = bytes.last_index,
                                 .last_crc = bytes.last_crc,
                                 .checkpoint = {.seq = bytes.checkpoint.seq,
-                                               .boot = bytes.checkpoint.boot,
+                                               .boot = bytes.boot,
                                                .lap = bytes.checkpoint.lap,
                                                .offset = bytes.checkpoint.offset,
                                                .crc = bytes.checkpoint.crc},
@@ -126,7 +131,7 @@ int table_state_write(const struct kv *kv, struct kv_txn *txn, const struct tabl
                                 .last_crc = state->last_crc,
                                 .last_index = state->last_index,
                                 .checkpoint = {.seq = state->checkpoint.seq,
-                                               .boot = state->checkpoint.boot,
+                                               .spare_mark = state->keeps_spare_page ? ~state->boot : state->boot,
                                                .lap = state->checkpoint.lap,
                                                .offset = state->checkpoint.offset,
                                                .crc = state->checkpoint.crc},

@@ -7,7 +7,7 @@
  * state   0 magic u32  4 crc u32 (bytes 8..)  8 format u32  12 group u32  16 member_id  24 journal_id  32 boot
  *        40 journal bytes  48 frame_bytes_max  56 term  64 vote
  *        72 base: index, term, next_position, time_ns, crc (u32)   108 last_crc u32  112 last_index
- *       120 checkpoint: seq, boot, lap, offset, crc (u32)  156 zero u32  160 flushed_seq  168 run_count
+ *       120 checkpoint: seq, spare_mark, lap, offset, crc (u32)  156 zero u32  160 flushed_seq  168 run_count
  *       176 configuration_index  184 entries_bytes  192 install_index  200 snapshot (snapshot/file.h)
  *       248 only with SSTables: struct manifest (snapshot/manifest.h), without its unused rows
  * run     0 term u64  8 crc u32 (first index, term)  12 zero u32
@@ -36,7 +36,8 @@ struct table_state {
     uint32_t group;
     raft_member member_id;
     uint64_t journal_id;
-    uint64_t boot; /* recovery reads the frames of this start only (J3) */
+    uint64_t boot;         /* recovery reads the frames of this start only (J3) */
+    bool keeps_spare_page; /* that start keeps a page after its newest frame (J15); releases before 0.6 do not */
     struct journal_shape shape;
     struct storage_hard_state hard_state;
     struct entry_base base;

@@ -700,6 +700,20 @@ uint8_t *sim_disk_bytes(struct sim_disk *sim, const char *path, uint64_t *ret_by
     return name->inode->now;
 }
 
+void sim_disk_truncate(struct sim_disk *sim, const char *path, uint64_t bytes)
+{
+    const struct name *name = names_find(&sim->now, path);
+    lk_assert(name != NULL && name->inode != NULL);
+    struct inode *inode = name->inode;
+    lk_assert(bytes <= inode->bytes);
+
+    memset(inode->now + bytes, 0, inode->allocated - bytes);
+    memset(inode->medium + bytes, 0, inode->allocated - bytes);
+    inode->bytes = bytes;
+    if (inode->medium_bytes > bytes) inode->medium_bytes = bytes;
+    if (inode->reserved > bytes) inode->reserved = bytes;
+}
+
 /* Copy the file or directory `from` of another disk to this disk, durably. */
 static void disk_put_name(struct sim_disk *sim, const struct name *from)
 {

@@ -73,6 +73,9 @@ void sim_disk_watch_set(struct sim_disk *sim, const struct sim_disk_watch *watch
 /* A file's current bytes, for tests that corrupt them; NULL = no such file. Valid until the file changes. */
 uint8_t *sim_disk_bytes(struct sim_disk *sim, const char *path, uint64_t *ret_bytes);
 
+/* Shorten an existing file durably, as the repair of a file system can. The file must not be open. */
+void sim_disk_truncate(struct sim_disk *sim, const char *path, uint64_t bytes);
+
 /* Make a new disk with this disk's current files, as `cp` would read them. The disk may be in use. */
 struct sim_disk *sim_disk_copy(const struct sim_disk *sim);
 /* Replace the file `path` with the copy's version, flushed. With path = NULL the disk gets exactly the copy's files. No

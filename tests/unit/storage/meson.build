@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # These tests open a storage thousands of times. Filling its large buffers with a pattern, and returning them to the
 # kernel after each close, would be most of the time.
-reopeners = ['crash', 'corruption', 'kv_lmdb_check', 'incarnation', 'bit_flips']
+reopeners = ['crash', 'corruption', 'kv_lmdb_check', 'incarnation', 'bit_flips', 'truncation']
 reopen_env = {
   'MALLOC_PERTURB_': '0',
   'GLIBC_TUNABLES': 'glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold=33554432',
@@ -27,6 +27,7 @@ foreach name : [
   'storage',
   'threads',
   'times',
+  'truncation',
   'version_file',
 ]
   test(
