@@ -94,6 +94,7 @@ lib_cli = static_library(
   'cluster/support.c',
   'node/cert.c',
   'node/config.c',
+  'node/config_data.c',
   'node/serve.c',
   'data/backup.c',
   'data/backup_client.c',

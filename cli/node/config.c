@@ -21,6 +21,7 @@
 #include "base/text.h"
 #include "cli/common/output.h"
 #include "cli/common/prose.h"
+#include "cli/node/config_data.h"
 #include "cli/node/serve.h"
 #include "server/credentials.h"
 #include "server/folders.h"
@@ -187,7 +188,7 @@ static const char *journal_folder(const struct node_options *o)
     return o->journal_directory[0] != 0 ? o->journal_directory : o->data_directory;
 }
 
-/* Check that the member's files exist and its ring is large enough (R10). The log is not read, so the ring is
+/* Check that the member's files exist and its ring is large enough (R10). The node may be running, so the ring is
  * compared with the configuration at the time this member joined. */
 static enum check_result checker_fits_member(struct checker *c, const struct identity *identity)
 {
@@ -211,7 +212,23 @@ static enum check_result checker_fits_member(struct checker *c, const struct ide
     return CHECK_OK;
 }
 
-/* Check that this release supports the directory's format level (U9). Startup reports any other error in `boot`. */
+/* Predict what a start makes of the stored data. The advice is left to `inspect`, which holds the lock. */
+static enum check_result checker_read_data(struct checker *c, const struct identity *identity)
+{
+    const struct node_options *o = &c->options.node;
+    const enum config_data data = config_data_examine(o->data_directory, journal_folder(o), identity);
+    if (data == CONFIG_DATA_NO_ISSUE) return CHECK_OK;
+
+    if (data == CONFIG_DATA_REPAIRABLE)
+        return checker_report(c, CHECK_WARNING,
+                              "%s has corrupt log entries, which the node must fetch from other members; run 'lockstep "
+                              "inspect --verify'",
+                              o->data_directory);
+    return checker_report(c, CHECK_FAILED, "the node would reject the data in %s; run 'lockstep inspect --verify'",
+                          o->data_directory);
+}
+
+/* Check that this release supports the directory's format level (U9). Other errors in `boot` are found later. */
 static enum check_result checker_fits_level(struct checker *c)
 {
     const char *directory = c->options.node.data_directory;
@@ -249,6 +266,11 @@ static enum check_result config_check_directory(struct checker *c)
     if (o->plugin != NULL && node_check_bootstrap(o, &identity.bootstrap, c->text, sizeof c->text) != 0)
         return CHECK_FAILED;
     if (identity.state == IDENTITY_COMPLETE && checker_fits_member(c, &identity) != CHECK_OK) return CHECK_FAILED;
+
+    const bool is_stopped_member = identity.state == IDENTITY_COMPLETE && !directory_is_in_use(o->data_directory);
+    const enum check_result data = is_stopped_member ? checker_read_data(c, &identity) : CHECK_OK;
+    if (data != CHECK_OK) return data;
+
     return checker_report(c, CHECK_OK, "%s belongs to %s of cluster %s", o->data_directory, identity.name,
                           identity.bootstrap.cluster);
 }

@@ -134,6 +134,7 @@ system_tests = {
   'tls_clients': ['tls_clients', 'Refusals', 'Renewal', 'Commands'],
   'tls_library': ['tls_clients', 'Library'],
   'toolchain': ['toolchain', 'BuildSystems', 'Libraries', 'Sanitizers'],
+  'truncation': ['truncation'],
   'tutorial': ['tutorial', 'Tutorial'],
   'verifier': ['verifier'],
   'watch': ['watch', 'LargeAndSkipped'],
