@@ -9,7 +9,7 @@
  *
  * The corruption is silent, and hits data that was already durable. corruption_inject() changes the bytes and keeps the
  * originals. The episode ends when the node has repaired the data, or when corruption_undo() puts the originals back.
- * Plans and traces print this fault as "rot". */
+ * A stopped member's files are truncated first (truncation.c). Plans and traces print this fault as "rot". */
 #include <stdio.h>
 #include <string.h>
 
@@ -58,15 +58,11 @@ static uint64_t oldest_table(const struct member *m)
 /* Pick a frame that a later frame of the same boot records as flushed, even if a power cut removes the newest. */
 static bool pick_frame(struct world *world, const uint8_t *journal, size_t bytes, size_t *ret_at, size_t *ret_bytes)
 {
-    struct frame_header newest = {0}, frame;
+    struct frame_header newest, frame;
     uint64_t count = 0;
     bool late = random_chance(&world->random, 1, 2); /* late frames hold data that is stored nowhere else */
 
-    for (size_t at = FRAME_PAGE_BYTES; at < bytes; at += FRAME_PAGE_BYTES) {
-        if (frame_header_read(journal + at, bytes - at, &frame) != 0) continue;
-        if (frame.boot > newest.boot || (frame.boot == newest.boot && frame.seq > newest.seq)) newest = frame;
-    }
-
+    (void)corruption_newest_frame(journal, bytes, &newest);
     for (size_t at = FRAME_PAGE_BYTES; at < bytes; at += FRAME_PAGE_BYTES) {
         if (frame_header_read(journal + at, bytes - at, &frame) != 0) continue;
         if (frame.boot != newest.boot || frame.seq >= newest.flushed_seq) continue;
@@ -131,6 +127,25 @@ static bool corruption_choose_target(struct world *world, struct member *m)
     return true;
 }
 
+/* Change the bytes of a target, and keep the originals. Returns false if there is nothing to corrupt. */
+static bool corruption_change_bytes(struct world *world, struct member *m)
+{
+    struct corruption *corruption = &world->corruption;
+    if (!corruption_choose_target(world, m)) return false;
+
+    size_t all = 0;
+    uint8_t *at = corruption_target_bytes(world, &all) + corruption->offset;
+    memcpy(corruption->was, at, corruption->count);
+    for (uint32_t k = 0; k < corruption->count; k++)
+        at[k] ^= corruption->count == 1 ? (uint8_t)(1u << random_below(&world->random, 8))
+                                        : (uint8_t)random_below(&world->random, 256);
+    memcpy(corruption->is, at, corruption->count);
+
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_CORRUPTION, corruption->where, corruption->number,
+                corruption->offset, corruption->count);
+    return true;
+}
+
 void corruption_inject(struct world *world, struct member *m, uint64_t until_ns)
 {
     struct corruption *corruption = &world->corruption;
@@ -141,21 +156,14 @@ void corruption_inject(struct world *world, struct member *m, uint64_t until_ns)
         world_crash(world, m->i, random_chance(&world->random, 1, 2), until_ns);
     corruption->i = m->i;
     corruption->starts = m->starts;
-    if ((m->died_term == 0 && !corruption->runs) || !corruption_choose_target(world, m)) return;
+    if (m->died_term == 0 && !corruption->runs) return;
 
-    size_t all = 0;
-    uint8_t *at = corruption_target_bytes(world, &all) + corruption->offset;
-    memcpy(corruption->was, at, corruption->count);
-    for (uint32_t k = 0; k < corruption->count; k++)
-        at[k] ^= corruption->count == 1 ? (uint8_t)(1u << random_below(&world->random, 8))
-                                        : (uint8_t)random_below(&world->random, 256);
-    memcpy(corruption->is, at, corruption->count);
+    corruption->on = !corruption->runs && truncation_inject(world, m);
+    if (!corruption->on) corruption->on = corruption_change_bytes(world, m);
+    if (!corruption->on) return;
 
-    corruption->on = true;
     m->had_table_corruption |= corruption->where == CORRUPTION_TABLE;
     corruption->undo_ns = world->now_ns + random_between(&world->random, SIM_S, 20 * SIM_S);
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_CORRUPTION, corruption->where, corruption->number,
-                corruption->offset, corruption->count);
 }
 
 bool corruption_explains_error(const struct member *m, int error)
@@ -169,10 +177,8 @@ bool corruption_explains_error(const struct member *m, int error)
 void corruption_undo(struct world *world)
 {
     struct corruption *corruption = &world->corruption;
-    size_t all = 0;
     /* Keep bytes that were repaired or rewritten since the corruption. */
-    if (corruption_is_unrepaired(world))
-        memcpy(corruption_target_bytes(world, &all) + corruption->offset, corruption->was, corruption->count);
+    if (corruption_is_unrepaired(world)) corruption_target_restore(world);
     trace_event(&world->trace, world->now_ns, corruption->i, TRACE_CORRUPTION_UNDONE, corruption->where);
     corruption->on = false;
 }

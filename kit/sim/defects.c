@@ -91,19 +91,28 @@ void defects_break_command(struct member *m, uint64_t until_ns)
     defect_add(world, defect);
 }
 
+struct plugin_path {
+    char text[128];
+};
+
+static struct plugin_path defects_version_path(const struct member *m, unsigned version)
+{
+    struct plugin_path path;
+    snprintf(path.text, sizeof path.text, "n%u/" VERSION_FOLDER "/%s.so", m->i + 1,
+             version_hex(&m->world->files[version].file.id).text);
+    return path;
+}
+
 static uint8_t *defects_version_bytes(const struct member *m, unsigned version, uint64_t *ret_count)
 {
-    char path[128];
-    snprintf(path, sizeof path, "n%u/" VERSION_FOLDER "/%s.so", m->i + 1,
-             version_hex(&m->world->files[version].file.id).text);
-    return sim_disk_bytes(m->host.disk, path, ret_count);
+    return sim_disk_bytes(m->host.disk, defects_version_path(m, version).text, ret_count);
 }
 
 bool defects_file_is_intact(const struct member *m, unsigned version)
 {
     uint64_t count = 0;
     const uint8_t *bytes = defects_version_bytes(m, version, &count);
-    return bytes != NULL && count > 0 && bytes[0] != 0;
+    return bytes != NULL && count == m->world->files[version].file.count && bytes[0] != 0;
 }
 
 void defects_break_file(struct member *m)
@@ -118,8 +127,14 @@ void defects_break_file(struct member *m)
     bool lost = random_chance(&world->random, 1, 2);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_VERSION_FILE, version + 1, lost);
 
-    /* A zero in the first byte is how defects_file_is_intact() recognises the corruption. */
-    defects_version_bytes(m, version, &count)[0] = 0;
+    /* defects_file_is_intact() recognises the corruption by the file's size, or by a zero in its first byte. The time
+     * chooses between the two, and the offset. */
+    uint8_t *bytes = defects_version_bytes(m, version, &count);
+    const uint64_t offset = world->now_ns % (2 * count);
+    if (offset < count)
+        sim_disk_truncate(m->host.disk, defects_version_path(m, version).text, offset);
+    else
+        bytes[0] = 0;
     if (!lost) return;
 
     world_disarm(m);

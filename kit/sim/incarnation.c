@@ -41,9 +41,7 @@ static void survivor_inspect(struct member *m, struct inspect_view *ret)
     inspect_close(inspection);
 }
 
-/* Run the equivalent of `lockstep recover` on the survivor's directory. Only a power cut or a full disk may make
- * that fail. */
-static int survivor_recover(struct member *m)
+int incarnation_recover(struct member *m)
 {
     const struct sim_plan *plan = &m->world->plan;
     char name[8], client[8], peer[8], why[1024];
@@ -86,7 +84,7 @@ static bool incarnation_try_begin(struct member *m)
 
     if (random_chance(&world->random, 3, 4))
         sim_disk_power_cut_after(m->host.disk, random_below(&world->random, OPERATIONS_MAX));
-    int rc = survivor_recover(m);
+    int rc = incarnation_recover(m);
     bool power_cut = !sim_disk_powered(m->host.disk);
     if (power_cut) sim_disk_power_on(m->host.disk);
 

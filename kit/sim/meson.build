@@ -64,6 +64,7 @@ lib_simulator = static_library(
   'sustained.c',
   'trace.c',
   'transfers.c',
+  'truncation.c',
   'health.c',
   'watchers.c',
   'witness.c',

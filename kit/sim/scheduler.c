@@ -82,6 +82,7 @@ void world_close(struct world *world)
     for (unsigned i = 0; i < world->plan.nodes; i++) sim_host_close(&world->members[i].host);
 
     stale_copy_forget(world);
+    sim_disk_close(world->corruption.whole);
     observers_close(world);
     streams_close(world);
     sim_links_close(world->links);

@@ -54,6 +54,7 @@ static const struct {
     [TRACE_FULL] = {"disk", {"full", "log_alone"}},
     [TRACE_CORRUPTION] = {"ROT", {"where", "number", "offset", "bytes"}},
     [TRACE_CORRUPTION_UNDONE] = {"rot undone", {"where"}},
+    [TRACE_TRUNCATION] = {"FILE TRUNCATED", {"where", "number", "to", "from"}},
     [TRACE_PULL] = {"pulls", {"from", "term", "previous", "last", "commit", "#"}},
     [TRACE_BEAT] = {"sees a heartbeat", {"from", "term", "commit", "round"}},
     [TRACE_PAGE_ACK] = {"sees an ack", {"from", "term", "durable", "validated", "round"}},

@@ -197,12 +197,13 @@ enum {
 /* Corruption of a member's files whose outcome is not known yet. */
 struct corruption {
     bool on;
-    bool runs;               /* the member was running when its files were corrupted, and keeps running */
-    uint64_t starts;         /* member.starts at the time of the corruption */
-    unsigned i;              /* the affected member */
-    unsigned where;          /* CORRUPTION_* */
-    uint64_t number, offset; /* which value or file, and where in it */
-    uint32_t count;
+    bool runs;                 /* the member was running when its files were corrupted, and keeps running */
+    uint64_t starts;           /* member.starts at the time of the corruption */
+    unsigned i;                /* the affected member */
+    unsigned where;            /* CORRUPTION_* */
+    uint64_t number, offset;   /* which value or file, and where in it */
+    uint32_t count;            /* 0: the file was truncated at the offset */
+    struct sim_disk *whole;    /* a copy of the files before the newest truncation; NULL = there was none */
     uint8_t was[512], is[512]; /* the original bytes, and the corrupt ones */
     uint64_t undo_ns;          /* when the bytes come back from a copy, if no peer could repair them */
 };
@@ -534,6 +535,14 @@ void corruption_work(struct world *world);
 void corruption_end(struct world *world);
 /* The current bytes of the file or value that world->corruption names; NULL = gone. */
 uint8_t *corruption_target_bytes(struct world *world, size_t *ret_bytes);
+void corruption_target_restore(struct world *world);
+/* Find the newest frame of a journal, and return its offset. */
+struct frame_header;
+size_t corruption_newest_frame(const uint8_t *journal, size_t bytes, struct frame_header *ret);
+
+/* truncation.c */
+/* Truncate files of this stopped member. Returns true if world->corruption now describes damage to repair. */
+bool truncation_inject(struct world *world, struct member *m);
 
 /* stale_copy.c */
 void stale_copy_inject(struct world *world, struct member *m);
@@ -546,6 +555,8 @@ void clones_happen(struct world *world);
 /* incarnation.c */
 void majority_lost(struct world *world, struct member *survivor);
 void incarnation_work(struct world *world);
+/* Run the equivalent of `lockstep recover` on a stopped member. Only a power cut or a full disk may make that fail. */
+int incarnation_recover(struct member *m);
 void incarnation_end(struct world *world); /* if a survivor is waiting, begin the new incarnation now */
 
 /* members.c */

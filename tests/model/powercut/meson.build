@@ -16,6 +16,7 @@ if not threads_alone
     'powercut',
     'powercut.c',
     'medium.c',
+    'truncate.c',
     dependencies: [dep_storage, dep_store, dep_exerciser, dep_unit],
     include_directories: inc,
   )

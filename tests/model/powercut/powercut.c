@@ -9,6 +9,7 @@
  *
  * tests/support/exerciser.h describes the actions and checks, medium.h the images. World 0 tests J3: a process is
  * killed between a write and its flush, the next process shows the cached data, and then the power is cut.
+ * Some images are opened again with one file truncated. That may be rejected, but must not lose a promise (J15).
  * Thread: one. Each opening is a separate process, so any failure is reported and the next opening starts clean.
  * An image is named WORLD/PROCESS/POINT[/POINT...]. These numbers decide all choices, so the name replays the image. */
 #include <errno.h>
@@ -31,6 +32,7 @@
 #include "storage/directory/identity.h"
 #include "tests/model/powercut/medium.h"
 #include "tests/model/powercut/recorder.h"
+#include "tests/model/powercut/truncate.h"
 #include "tests/support/exerciser.h"
 
 enum {
@@ -42,6 +44,7 @@ enum {
     FIRST_START_CALLS = 40,
     FREE_BYTES_MIN = 128 << 20, /* space for the few small directories that exist at a time */
     RECORDED_ONE_IN = 80,       /* an opening makes about 80 calls; the chance halves at the next depth */
+    TRUNCATED_ONE_IN = 4,
     NOTE_IDENTITY = 100,
     NOTE_FLUSH, /* these two are only counted */
     NOTE_COMPACTION,
@@ -70,11 +73,12 @@ static struct {
     struct image_name replay; /* count 0 = all images */
     bool quiet;               /* failures are expected */
     char base[PATH_BYTES / 4];
-    uint64_t images, images_in_recovery, processes, failures;
+    uint64_t images, images_in_recovery, images_truncated, processes, failures;
     uint64_t acknowledged, installs, bases_moved, flushes, compactions; /* totals over all processes */
     uint64_t worlds, compacting_worlds;                                 /* without world 0 */
 } run = {.world_first = 1};
 
+static bool must_be_rejected; /* in a child: the inspection has found the truncation, so the opening must fail */
 static struct store store;
 static struct exerciser exerciser = {.store = &store};
 
@@ -90,6 +94,13 @@ __attribute__((noreturn)) static void give_up(const char *what, const char *why)
 {
     fprintf(stderr, "%s: %s\n", what, why);
     _exit(1);
+}
+
+/* The opening has failed. That is the end of the child, and a failure unless a truncation explains it. */
+__attribute__((noreturn)) static void opening_failed(const char *what, int rc, const char *why)
+{
+    if (must_be_rejected && rc == LOCKSTEP_ECORRUPT) _exit(0);
+    give_up(what, why);
 }
 
 static void promise_identity(struct promised *promised, const struct identity *identity, bool recorded)
@@ -128,7 +139,7 @@ static struct identity_directory *open_node(const char *root, uint64_t seed, str
     char why[1024];
     snprintf(directory, sizeof directory, "%s/node", root);
     int rc = identity_open(disk_posix(), directory, "n1", seed | 1, &held, &identity, why, sizeof why);
-    if (rc != 0) give_up("identity", why);
+    if (rc != 0) opening_failed("identity", rc, why);
     promise_identity(promised, &identity, recorded);
     while (identity.state != IDENTITY_COMPLETE) {
         identity.state = identity.state == IDENTITY_FRESH ? IDENTITY_PENDING : IDENTITY_COMPLETE;
@@ -141,7 +152,8 @@ static struct identity_directory *open_node(const char *root, uint64_t seed, str
     exerciser_options(&store);
     store.options.member_id = identity.member_id;
     rc = store_open(&store);
-    if (rc != 0) give_up("open", store.why);
+    if (rc != 0) opening_failed("open", rc, store.why);
+    if (must_be_rejected) give_up("open", "it accepts a directory that the inspection calls corrupt");
     exerciser.promise = &promised->storage;
     exerciser.noted = recorded ? note_exerciser : NULL;
     exerciser_begin(&exerciser);
@@ -404,6 +416,28 @@ static void examine(const struct medium *medium, const struct promised *promised
     free(now);
 }
 
+/* Make the same image again, truncate one of its files, and open it. The inspection must predict the result. */
+static void examine_truncated(const struct medium *medium, const struct promised *promised,
+                              const struct image_name *name)
+{
+    char root[PATH_BYTES], directory[PATH_BYTES + 8];
+    new_directory(root, "truncated", 0);
+    medium_image(medium, seed_of(name, 1), root);
+    snprintf(directory, sizeof directory, "%s/node", root);
+
+    pid_t child = fork_child();
+    if (child == 0) {
+        static struct promised now;
+        now = *promised;
+        const enum truncate_outcome outcome = truncate_any_file(directory, seed_of(name, 7));
+        must_be_rejected = outcome == TRUNCATE_REJECTED;
+        if (outcome != TRUNCATE_NOTHING_TO_OPEN) examine_here(root, seed_of(name, 1), &now, false);
+        _exit(0);
+    }
+    run.images_truncated++;
+    (void)wait_for(child, false, name);
+}
+
 static void count_note(const struct exerciser_promise *before, const struct exerciser_note *note)
 {
     if (note->type == EXERCISER_ACKED) run.acknowledged += note->acked_count - before->acked_count;
@@ -448,6 +482,8 @@ static void explore(const struct trace *trace, struct medium *medium, struct pro
         point++;
         if (skipped || !wanted(&image)) continue;
         examine(medium, promised, &image, depth);
+        if (run.failures == 0 && seed_of(&image, 8) % TRUNCATED_ONE_IN == 0)
+            examine_truncated(medium, promised, &image);
     }
 }
 
@@ -644,9 +680,10 @@ int main(int count, char **words)
         run_worlds();
         if (run.replay.count == 0 && run.images >= 250) run_compacting_worlds();
         printf("%" PRIu64 " processes: %" PRIu64 " steps acknowledged, %" PRIu64 " installs, the base moved %" PRIu64
-               " times\n%" PRIu64 " images, %" PRIu64 " of them in a recovery; %" PRIu64 " failed\n",
+               " times\n%" PRIu64 " images, %" PRIu64 " of them in a recovery, %" PRIu64
+               " also with a truncated file; %" PRIu64 " failed\n",
                run.processes, run.acknowledged, run.installs, run.bases_moved, run.images, run.images_in_recovery,
-               run.failures);
+               run.images_truncated, run.failures);
         printf("%" PRIu64 " memtable flushes, %" PRIu64 " compactions, in %" PRIu64 " of %" PRIu64 " worlds\n",
                run.flushes, run.compactions, run.compacting_worlds, run.worlds);
         bool enough = run.images < 5000 || (run.installs > 0 && run.bases_moved > 0);
