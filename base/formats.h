@@ -39,6 +39,7 @@ enum {
     FORMAT(SNAPSHOT_FILE, 200, 200), /* storage/snapshot/file.h */
     FORMAT(SSTABLE, 500, 400),       /* storage/lsm/format.h */
     FORMAT(HASHES, 200, 200),        /* server/node/apply/replays.c */
+    FORMAT(ADDRESS_FILE, 600, 600),  /* storage/directory/address_file.c */
 
     /* The files of a backup. */
     FORMAT(BACKUP, 400, 400),        /* storage/backup/backup.h */

@@ -2,9 +2,9 @@
 /* credentials.c - watches the [tls] files and the configuration file. Thread: loop. Owns: the access table, and a
  * reference to the current TLS context.
  *
- * Files are polled with stat(), which also notices a switched symbolic link, as in a Kubernetes secret. Certificates
- * and [access] are reloaded separately, because a bad certificate must not delay the removal of a client. Each is
- * validated against the active version of the other, so that [access] always recognises the node's own certificate. */
+ * Certificates and [access] are reloaded separately, because a bad certificate must not delay the removal of a client.
+ * Each is validated against the active version of the other, so that [access] always recognises the node's own
+ * certificate. */
 #include "server/credentials.h"
 
 #include <errno.h>
@@ -15,20 +15,13 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "server/file_stamp.h"
 #include "transport/tcp/tcp.h"
 
-#define CREDENTIALS_POLL_NS UINT64_C(500000000)
-#define RETRY_NS            UINT64_C(30000000000)
+#define RETRY_NS UINT64_C(30000000000)
 
 /* There are two sources: [access] and the certificates. */
 enum { SOURCES = NODE_RELOADS, SOURCE_FILES_MAX = 4 };
-
-/* The attributes by which a change of a file is detected. All zero for a missing file. */
-struct file_stamp {
-    ino_t inode;
-    off_t bytes;
-    struct timespec changed;
-};
 
 struct outcome_text {
     char text[SERVER_WHY_BYTES_MAX];
@@ -165,7 +158,7 @@ static bool credentials_read_access(struct credentials *credentials, struct outc
 
     /* The whole file is checked, because a misspelt table or key would silently drop permissions or names. */
     bool is_loaded = config_read(credentials->options->config_path, &config, &error) == 0 &&
-                     server_file_check(config, outcome->text) == 0 && access_read(&fresh, config, &error) == 0;
+                     server_file_check(config, NULL, outcome->text) == 0 && access_read(&fresh, config, &error) == 0;
     config_close(config);
     text_append(outcome->text, sizeof outcome->text, "%s", error.text);
 
@@ -184,15 +177,9 @@ static bool credentials_read_access(struct credentials *credentials, struct outc
 /* Record the current stamps of the source's files. Returns whether any differs from the previous call. */
 static bool credentials_source_update_stamps(struct credentials_source *source)
 {
-    struct file_stamp stamps[SOURCE_FILES_MAX] = {0};
-    for (unsigned i = 0; i < SOURCE_FILES_MAX && source->paths[i] != NULL; i++) {
-        struct stat about;
-        if (stat(source->paths[i], &about) == 0)
-            stamps[i] = (struct file_stamp){about.st_ino, about.st_size, about.st_ctim};
-    }
-
-    bool changed = memcmp(stamps, source->stamps, sizeof stamps) != 0;
-    memcpy(source->stamps, stamps, sizeof stamps);
+    bool changed = false;
+    for (unsigned i = 0; i < SOURCE_FILES_MAX && source->paths[i] != NULL; i++)
+        changed |= file_stamp_update(&source->stamps[i], source->paths[i]);
     return changed;
 }
 
@@ -215,7 +202,7 @@ uint64_t credentials_poll(struct credentials *credentials, struct diagnostics *l
     if (credentials == NULL) return UINT64_MAX;
     if (!forced && now_ns < credentials->poll_at_ns) return credentials->poll_at_ns;
 
-    credentials->poll_at_ns = now_ns + CREDENTIALS_POLL_NS;
+    credentials->poll_at_ns = now_ns + FILE_STAMP_POLL_NS;
     if (credentials_source_update_stamps(&credentials->relay)) credentials_read_relay_dates(credentials);
 
     for (unsigned i = 0; i < SOURCES; i++) {

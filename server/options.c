@@ -606,7 +606,7 @@ static int file_read(struct reader *reader)
     return rc;
 }
 
-int server_file_check(const struct config *config, char why[SERVER_WHY_BYTES_MAX])
+int server_file_check(const struct config *config, struct server_members *ret_members, char why[SERVER_WHY_BYTES_MAX])
 {
     /* Parse into scratch options, so that checking a reloaded file cannot affect the running node. */
     struct reader reader = {.config = config, .options = calloc(1, sizeof *reader.options), .why = why};
@@ -615,6 +615,11 @@ int server_file_check(const struct config *config, char why[SERVER_WHY_BYTES_MAX
     int rc = file_read(&reader);
     if (rc == 0 && reader.options->node.member_count == 0)
         rc = complain(&reader, &whole_file, "the file names no nodes; write the whole file");
+    if (rc == 0 && ret_members != NULL) {
+        memcpy(ret_members->list, reader.options->node.members, sizeof ret_members->list);
+        ret_members->count = reader.options->node.member_count;
+    }
+
     free(reader.options);
     return rc;
 }

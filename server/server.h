@@ -81,9 +81,15 @@ enum { SERVER_WHY_BYTES_MAX = 1024 };
 int server_options_read(const char *path, const char *node_name, const struct server_override *overrides,
                         size_t override_count, struct server_options *ret, char why[SERVER_WHY_BYTES_MAX]);
 
-/* Check each key and value of a file alone, as a start would. Errors: EINVAL, ENOMEM. */
+struct server_members {
+    struct node_member_options list[RAFT_MEMBERS_MAX];
+    uint32_t count;
+};
+
+/* Check each key and value of a file alone, as a start would. Errors: EINVAL, ENOMEM.
+ * ret_members  gets the nodes that the file lists; may be NULL */
 struct config;
-int server_file_check(const struct config *config, char why[SERVER_WHY_BYTES_MAX]);
+int server_file_check(const struct config *config, struct server_members *ret_members, char why[SERVER_WHY_BYTES_MAX]);
 
 /* Visit every effective value, with paths resolved; "" = not set. If `access` is NULL, [access] is omitted. */
 struct access;

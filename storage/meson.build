@@ -10,6 +10,7 @@ lib_storage = static_library(
   'backup/points.c',
   'ballast.c',
   'budget.c',
+  'directory/address_file.c',
   'directory/boot.c',
   'directory/builder.c',
   'snapshot/compress.c',

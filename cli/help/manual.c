@@ -250,7 +250,8 @@ void manual_print_file(void)
         "Paths are relative to the file. Sizes and durations are strings with a unit: B, KiB, MiB, GiB, TiB; "
         "ns, us, ms, s, m, h, d.\n"
         "A flag such as --limits.ring 32MiB overrides the variable LOCKSTEP_LIMITS_RING, which overrides the "
-        "file. A running node reloads certificates and [access]; other changes require a restart.\n"
+        "file. A running node reloads certificates, [access] and the other nodes' addresses; other changes "
+        "require a restart.\n"
         "'lockstep config check' checks a file, and 'lockstep config check --show' prints each value with its origin.");
     manual_print_settings(MANUAL_ROFF);
     roff_section("EXAMPLE", "  cluster = \"demo\"\n"

@@ -87,6 +87,11 @@ bool node_may_be_copy(const struct node *node)
     return replication_may_be_copy(&node->replication);
 }
 
+void node_listed_set(struct node *node, const struct node_member_options *members, uint32_t count)
+{
+    replication_listed_set(&node->replication, members, count);
+}
+
 enum node_machine_kind node_machine_kind_of(const struct node *node)
 {
     return node->machine->kind;

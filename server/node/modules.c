@@ -21,8 +21,9 @@
     X(apply, divergence) X(apply, verification) X(apply, dry_run) X(apply, versions) X(requests, reads) \
     X(requests, backups) X(requests, forwards) X(replication, promise) X(replication, holds) X(requests, ticks) \
     X(apply, lag) X(health, member_health) X(health, overview) X(health, quota) X(health, cluster_health) \
-    X(apply, reports) X(replication, peers) X(requests, unknown_outcomes) X(apply, progress) \
-    X(membership, handover) X(apply, flushes) X(health, profile) X(apply, delay) X(apply, query_waits)
+    X(apply, reports) X(replication, peers) X(replication, peer_status) X(requests, unknown_outcomes) \
+    X(apply, progress) X(membership, handover) X(apply, flushes) X(health, profile) X(apply, delay) \
+    X(apply, query_waits)
 /* clang-format on */
 
 int node_modules_open(struct node *node)

@@ -441,6 +441,10 @@ bool node_machine_refuses(const struct node *node);
  * differ from the log's, no member has reached it, and the operator has not confirmed a move. */
 bool node_may_be_copy(const struct node *node);
 
+/* The configuration file now lists these nodes, at most RAFT_MEMBERS_MAX. The node must have a cluster id. It ignores
+ * a list that gives it other addresses than it runs at, because that is the file of a later start, or of a copy. */
+void node_listed_set(struct node *node, const struct node_member_options *members, uint32_t count);
+
 /* The kind of the state machine that has started here last. */
 enum node_machine_kind { NODE_MACHINE_NOT_STARTED, NODE_MACHINE_PLAIN, NODE_MACHINE_MANAGED, NODE_MACHINE_ENTITIES };
 enum node_machine_kind node_machine_kind_of(const struct node *node);

@@ -292,11 +292,39 @@ void cluster_client_port(struct cluster *cluster, unsigned i, unsigned port)
     cluster->members[i].client_port = port;
 }
 
+/* Put the changed ports into the file of node i. */
+static void cluster_ports_apply(const struct cluster *cluster, unsigned i, struct node_options *options)
+{
+    const struct member *m = &cluster->members[i];
+    for (unsigned k = 0; k < cluster->options.listed; k++)
+        if (cluster->members[k].port_listed) sim_host_describe(k, cluster->members[k].port, &options->members[k]);
+
+    sim_host_describe(i, m->port, &options->members[options->self]);
+    if (m->client_port != 0)
+        snprintf(options->members[options->self].client, NODE_ADDRESS_BYTES_MAX, "n%u:%u", i + 1, m->client_port);
+}
+
+void cluster_reload(struct cluster *cluster, unsigned i)
+{
+    struct sim_host *host = &cluster->members[i].host;
+    struct node_options options = {0};
+    sim_host_configure(host, cluster->options.listed, &options);
+    cluster_ports_apply(cluster, i, &options);
+
+    node_listed_set(host->node, options.members, options.member_count);
+    sim_host_wake(host, NODE_LOOP);
+}
+
 void cluster_confirm_move(struct cluster *cluster, unsigned i)
 {
     struct member *m = &cluster->members[i];
     const struct move_token token = node_peers_move_token(&m->host.node->replication);
     memcpy(m->confirm_move, token.text, sizeof token.text);
+}
+
+void cluster_forget_confirmation(struct cluster *cluster, unsigned i)
+{
+    cluster->members[i].confirm_move[0] = 0;
 }
 
 void cluster_bootstrap(struct cluster *cluster, bool given)
@@ -355,11 +383,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
              m->trusted_peers != NULL ? m->trusted_peers : default_peers);
     if (m->substitutes) memcpy(options.substitute_for, version_hex(&cluster->files[CLUSTER_V1].file.id).text, 12);
     options.files_travel = !cluster->options.files_stay;
-    for (unsigned k = 0; k < cluster->options.listed; k++)
-        if (cluster->members[k].port_listed) sim_host_describe(k, cluster->members[k].port, &options.members[k]);
-    sim_host_describe(i, m->port, &options.members[options.self]);
-    if (m->client_port != 0)
-        snprintf(options.members[options.self].client, NODE_ADDRESS_BYTES_MAX, "n%u:%u", i + 1, m->client_port);
+    cluster_ports_apply(cluster, i, &options);
     memcpy(options.confirm_move, m->confirm_move, sizeof m->confirm_move);
     struct node_env env = sim_host_env(&m->host);
     env.now_ns = env_now;

@@ -108,6 +108,9 @@ void cluster_port(struct cluster *cluster, unsigned i, unsigned port, bool liste
 void cluster_client_port(struct cluster *cluster, unsigned i, unsigned port);
 /* Set raft.confirm_move of node i to the token that the running node shows, from its next start on. */
 void cluster_confirm_move(struct cluster *cluster, unsigned i);
+void cluster_forget_confirmation(struct cluster *cluster, unsigned i);
+/* Let the running node i read the file that its next start would have. */
+void cluster_reload(struct cluster *cluster, unsigned i);
 /* From its next start on, the file of each node lists the first `listed` nodes, and the node itself. */
 void cluster_list(struct cluster *cluster, unsigned listed);
 /* Set raft.trusted_peers of node i, from its next start on. The text must stay valid. */

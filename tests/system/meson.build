@@ -24,6 +24,8 @@ system_stubs = custom_target(
 # Each entry is NAME: [FILE, CLASS...], and runs those classes of test_FILE.py, or all of them if none is listed.
 system_tests = {
   'access': ['access'],
+  'addresses': ['addresses', 'Names'],
+  'addresses_ports': ['addresses', 'Ports'],
   'backtraces': ['backtraces'],
   'backups': ['backups', 'Single'],
   'backups_continuous': ['backups', 'Continuous'],
@@ -146,6 +148,7 @@ smoke_tests = ['kill_3', 'work']
 # CI leaves these out. They form the suite extended, which `./dev test long soak` and `stalls` run. README.md says which
 # tests must stay in CI.
 extended_tests = [
+  'addresses_ports',
   'backups_guide',
   'change_feed',
   'disk_as_root',

@@ -19,6 +19,7 @@ import sys
 import time
 
 
+import test_addresses
 import test_builds
 from harness import process, programs, settings
 from harness.browser import Browser
@@ -76,6 +77,34 @@ class FromRelease(test_builds.Upgrade):
 
 class Plugins(FromRelease, test_builds.Plugins):
     pass
+
+
+class Addresses(FromRelease, test_addresses.Changes):
+    sections = {}
+
+    def test_a_cluster_that_changes_its_addresses_around_an_upgrade_survives_a_power_cut(self):
+        cluster = self.cluster().start()
+        cluster.ready()
+
+        for node in cluster.nodes:
+            self.restart_at(cluster, node, client=f"localhost:{node.client_port}")
+        for node in cluster.nodes:
+            node.program = self.new.path
+            self.restart_at(cluster, node, peer=f"localhost:{node.peer_port}")
+        self.check_power_cut(cluster)
+        self.check_clone_waits(cluster)
+
+        # The old release ignores the file `addresses`.
+        cluster["n1"].program = self.old.path
+        self.restart_at(cluster, cluster["n1"])
+        cluster["n1"].program = self.new.path
+        self.restart_at(cluster, cluster["n1"])
+
+        for node in cluster.nodes:
+            cluster.change("move", node.name, "--client", node.client_endpoint, "--peer", node.peer_endpoint)
+        self.wait_for_versions()
+        self.ask("cluster", "finalize-upgrade", program=self.new)
+        self.check_power_cut(cluster)
 
 
 class Procedure(FromRelease):

@@ -49,7 +49,7 @@ enum node_load_state { NODE_LOAD_IDLE, NODE_LOAD_WANTED, NODE_LOAD_READING, NODE
 struct common {
     /* node.c. peers.c keeps options.members up to date, by peer number; a free number has an empty name. */
     struct node_options options;
-    uint32_t listed_count; /* number of members in the configuration file */
+    uint32_t listed_count; /* number of members in the configuration file at the start */
     struct node_env env;
     struct node_owner owner;
     void *listener;  /* the first argument of every event */

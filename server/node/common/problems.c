@@ -359,8 +359,8 @@ const struct problem_kind problem_kinds[] = {
                        "the node takes part, but clients are sent to the addresses in the log. bad: no member has "
                        "reached the node, which may run on a copy of a data directory. It contacts nobody, and "
                        "rejects commands and queries.",
-            .by_itself = "The node answers the members that dial it. A member whose own file has the new address "
-                         "dials both addresses alternately.",
+            .by_itself = "A member whose own file has the new address dials both addresses alternately. Once the "
+                         "node has been dialled, it takes part, also after a restart.",
             .to_do = "If the node has moved, run the `lockstep member move` that `lockstep status` shows. If a "
                      "majority has moved, first restart each moved node with --raft.confirm_move. If the node is a "
                      "copy, turn it into a new cluster with `lockstep recover`. If its file is wrong, correct the file "
@@ -736,8 +736,8 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "For the members, the log takes precedence. Otherwise each node follows its own files, so the "
                          "answer to a client depends on the node that it asks.",
             .to_do = "Compare `lockstep config check --show` on the named nodes, and their CA files and revocation "
-                     "lists. Nodes reload [access], certificate_name and those files automatically. For other "
-                     "settings, restart the nodes one at a time.",
+                     "lists. Nodes reload [access], the other nodes' sections and those files automatically. For "
+                     "other settings, restart the nodes one at a time.",
         },
     [PROBLEM_SETTINGS_DIFFER] =
         {

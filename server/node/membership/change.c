@@ -694,6 +694,7 @@ static void move_step(struct membership *membership)
         memcpy(m->client, r->client, sizeof m->client);
         memcpy(m->peer, r->peer, sizeof m->peer);
         if (!change_propose(membership, &target)) return;
+        node_peer_located(&membership->replication, node_peer_of(&membership->replication, c->id), r->client, r->peer);
     }
 
     change_progress(membership, "moving %s to %s", r->name, r->peer);
@@ -734,6 +735,8 @@ static void begin_move(struct membership *membership, const struct configuration
 
     change_step_to(membership, CHANGE_MOVE);
     if (!member_has_addresses(m, &c->request)) return;
+
+    node_peer_located(&membership->replication, node_peer_of(&membership->replication, m->id), m->client, m->peer);
     if (newest->index <= raft_commit_index(membership->raft))
         change_end(membership, 0, "it already has these addresses");
     else

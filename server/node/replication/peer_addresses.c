@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* peer_addresses.c - chooses the address at which to dial each member, and keeps a copy from its original (I6).
- * Thread: loop. Part of the module peers.c. */
+ * Thread: loop. Part of the module peers.c. Owns: the file `addresses`. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -18,9 +18,12 @@
  * and could become its leader.
  *
  * So the table of a displaced node has no address from the log (I6). Everything that dials a member or names one to a
- * client reads that table. A member's addresses are empty until that member dials this node, and no member dials a
- * copy. If a majority has moved, nobody is left to dial. The operator then confirms the move, and the nodes use the
- * addresses in their files.
+ * client reads that table. It is empty until a member dials this node, and no member dials a copy. If a majority has
+ * moved, nobody is left to dial, and the operator confirms the move instead. The node then uses the addresses that the
+ * members advertise, and otherwise those in its file.
+ *
+ * All members may become displaced one after the other, and then none would dial after a power cut. So a node that
+ * serves at other addresses than its log's stores them, with its table, and continues from there after a restart.
  *
  * Addresses are compared as text. A host name may resolve to another IP address after every restart. */
 
@@ -29,7 +32,7 @@ struct move_token node_peers_move_token(const struct replication *replication)
 {
     const uint64_t cluster_id = replication_cluster_id(replication);
     uint32_t crc = crc32c(&cluster_id, sizeof cluster_id);
-    for (uint32_t k = 0; k < replication->listed_count; k++) {
+    for (uint32_t k = 0; k < replication->peers->listed_count; k++) {
         const struct node_member_options *listed = &replication->peers->listed[k];
         crc = crc32c_extend(crc, listed->client, strlen(listed->client) + 1);
         crc = crc32c_extend(crc, listed->peer, strlen(listed->peer) + 1);
@@ -62,18 +65,126 @@ static bool peers_differ_from_file(const struct replication *replication, const 
     return false;
 }
 
-/* Decides whether this node is displaced. A process that has run at its logged addresses is no copy, even if a later
- * entry changes them. Before the node is operational, `known` may be older than the log, and proves nothing. */
+static void address_member_fill(struct address_file_member *ret, raft_member id, const char *client, const char *peer)
+{
+    ret->id = id;
+    snprintf(ret->client, sizeof ret->client, "%s", client);
+    snprintf(ret->peer, sizeof ret->peer, "%s", peer);
+}
+
+/* The circumstances in which this node runs now. The log's client address is not among them: it says nothing about
+ * where the directory is, and a node without peers must survive its change. */
+static struct address_file_place addresses_present_place(const struct replication *replication)
+{
+    const struct node_peer *own = &replication->peers->table[replication->options.self];
+    struct address_file_place ret = {.cluster_id = replication_cluster_id(replication)};
+    address_member_fill(&ret.self, replication->identity.member_id, own->said_client, own->said_peer);
+    snprintf(ret.logged_peer, sizeof ret.logged_peer, "%s", replication->peers->logged_peer);
+    return ret;
+}
+
+static bool addresses_stored_are_valid(const struct replication *replication)
+{
+    const struct address_file_place place = addresses_present_place(replication);
+    return memcmp(&place, &replication->peers->stored.place, sizeof place) == 0;
+}
+
+static void addresses_fail(struct replication *replication, int error)
+{
+    node_fail(replication, error,
+              "%s: the file 'addresses' cannot be read or written; check the disk, then start again",
+              replication->options.data_directory);
+}
+
+/* Without a readable record, this node only has to be dialled again. */
+static void addresses_read_once(struct replication *replication)
+{
+    struct node_peers *peers = replication->peers;
+    if (peers->has_read_stored) return;
+    peers->has_read_stored = true;
+
+    int rc = address_file_read(replication->options.disk, replication->options.data_directory, &peers->stored);
+    if (rc == LOCKSTEP_EIO) addresses_fail(replication, rc);
+}
+
+/* Whether this node would be displaced after a restart without a confirmation. */
+static bool addresses_must_be_stored(const struct replication *replication)
+{
+    const struct configuration *known = &node_configuration_latest_or_joined(replication)->configuration;
+    const struct node_peer *own = &replication->peers->table[replication->options.self];
+    const struct configuration_member *logged = node_configurations_find(replication, replication->identity.member_id);
+    return known->format_level >= NODE_DISPLACED_LEVEL && logged != NULL &&
+           !member_is_at(logged, own->said_client, own->said_peer);
+}
+
+static int addresses_write(struct replication *replication)
+{
+    struct node_peers *peers = replication->peers;
+    const struct node_options *o = &replication->options;
+
+    struct address_record record = {.place = addresses_present_place(replication)};
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        if (peer == o->self || peers->table[peer].kind != NODE_PEER_MEMBER) continue;
+        address_member_fill(&record.others[peer], peers->table[peer].id, o->members[peer].client,
+                            o->members[peer].peer);
+    }
+    if (memcmp(&record, &peers->stored, sizeof record) == 0) return 0;
+
+    int rc = address_file_write(o->disk, o->data_directory, &record);
+    if (rc == 0) peers->stored = record;
+    return rc;
+}
+
+/* The record must not outlive its reason, or a later move could make it valid again. */
+static int addresses_remove(struct replication *replication)
+{
+    const bool may_be_truncated = node_configuration_latest(replication) != node_configuration_committed(replication);
+    if (replication->peers->stored.place.cluster_id == 0 || may_be_truncated) return 0;
+
+    int rc = address_file_remove(replication->options.disk, replication->options.data_directory);
+    if (rc == 0) replication->peers->stored = (struct address_record){0};
+    return rc;
+}
+
+void peer_addresses_store(struct replication *replication)
+{
+    /* A node that waits keeps the record, because its operator may only have started it with the wrong file. */
+    if (!node_is_operational(replication) || replication->failed != 0 || replication_may_be_copy(replication)) return;
+
+    int rc = addresses_must_be_stored(replication) ? addresses_write(replication) : addresses_remove(replication);
+    if (rc != 0 && rc != LOCKSTEP_ENOSPC) addresses_fail(replication, rc);
+}
+
+/* Follows this node's peer address in the log. Returns whether the log has just moved it away from this process. */
+static bool displacement_follow_log(struct replication *replication)
+{
+    struct node_peers *peers = replication->peers;
+    const struct configuration_member *logged = node_configurations_find(replication, replication->identity.member_id);
+    if (logged == NULL || strcmp(logged->peer, peers->logged_peer) == 0) return false;
+
+    memcpy(peers->logged_peer, logged->peer, sizeof peers->logged_peer);
+    return strcmp(logged->peer, peers->table[replication->options.self].said_peer) != 0;
+}
+
+/* Decides whether this node is displaced. A process that has run at its logged addresses is no copy, until the log
+ * moves the member to another peer address. Its directory is then the leftover of a move, and must be dialled anew.
+ * Before the node is operational, `known` may be older than the log, and proves nothing. */
 void displacement_update(struct replication *replication, const struct configuration *known)
 {
     struct node_peers *peers = replication->peers;
-    if (node_is_operational(replication) && !peers->is_displaced) return;
+    addresses_read_once(replication);
+
+    const bool has_moved_away = displacement_follow_log(replication);
+    if (node_is_operational(replication) && !peers->is_displaced && !has_moved_away) return;
 
     /* During a repair the storage is closed, and the entry that has raised the level may be a corrupt one. */
     const bool has_level = known->format_level >= NODE_DISPLACED_LEVEL || replication->storage == NULL;
 
-    peers->is_confirmed = strcmp(replication->options.confirm_move, node_peers_move_token(replication).text) == 0;
+    /* A confirmation lasts for the whole process, although a reloaded file has another token. */
+    peers->is_confirmed |= strcmp(replication->options.confirm_move, node_peers_move_token(replication).text) == 0;
     peers->is_displaced = has_level && peers_differ_from_file(replication, known);
+    if (has_moved_away) peers->was_reached = false;
+    if (addresses_stored_are_valid(replication)) peers->was_reached = true;
 }
 
 bool replication_may_be_copy(const struct replication *replication)
@@ -82,25 +193,50 @@ bool replication_may_be_copy(const struct replication *replication)
     return peers->is_displaced && !peers->is_confirmed && !peers->was_reached;
 }
 
+void node_peer_located(struct replication *replication, unsigned number, const char *client, const char *address)
+{
+    if (!replication->peers->is_displaced || number == PEER_NONE || number == replication->options.self) return;
+
+    struct node_peer *row = &replication->peers->table[number];
+    snprintf(row->said_client, sizeof row->said_client, "%s", client);
+    snprintf(row->said_peer, sizeof row->said_peer, "%s", address);
+    node_peers_update(replication);
+}
+
+/* Where this node knew the member to be before its restart; NULL = nowhere. */
+static const struct address_file_member *addresses_stored_find(const struct replication *replication, raft_member id)
+{
+    if (!addresses_stored_are_valid(replication)) return NULL;
+
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
+        const struct address_file_member *member = &replication->peers->stored.others[i];
+        if (member->id == id && member->peer[0] != 0) return member;
+    }
+    return NULL;
+}
+
+static struct node_member_options addresses_pair(const char *client, const char *peer)
+{
+    struct node_member_options ret = {.name = ""};
+    snprintf(ret.client, sizeof ret.client, "%s", client);
+    snprintf(ret.peer, sizeof ret.peer, "%s", peer);
+    return ret;
+}
+
 /* The addresses that the table gets for the member with this peer number; "" = none may be used. */
 struct node_member_options member_addresses(const struct replication *replication, unsigned number,
                                             const struct configuration_member *member)
 {
     const struct node_peer *row = &replication->peers->table[number];
+    if (!replication->peers->is_displaced) return addresses_pair(member->client, member->peer);
+    if (replication_may_be_copy(replication) && number != replication->options.self) return addresses_pair("", "");
+    if (row->said_peer[0] != 0) return addresses_pair(row->said_client, row->said_peer);
+
+    const struct address_file_member *stored = addresses_stored_find(replication, member->id);
+    if (stored != NULL) return addresses_pair(stored->client, stored->peer);
+
     const struct node_member_options *listed = node_listed_find(replication, member->name);
-    struct node_member_options ret = {.client = "", .peer = ""};
-
-    if (!replication->peers->is_displaced) {
-        memcpy(ret.client, member->client, sizeof ret.client);
-        memcpy(ret.peer, member->peer, sizeof ret.peer);
-    } else if (row->said_peer[0] != 0) {
-        memcpy(ret.client, row->said_client, sizeof ret.client);
-        memcpy(ret.peer, row->said_peer, sizeof ret.peer);
-    } else if (replication->peers->is_confirmed && listed != NULL) {
-        ret = *listed;
-    }
-
-    return ret;
+    return listed != NULL ? *listed : addresses_pair("", "");
 }
 
 /* --- choosing the address to dial --------------------------------------------------------------------------------
@@ -143,7 +279,7 @@ static bool leads_from_elsewhere(const struct replication *replication, unsigned
  * directory at another address gets no votes. */
 static const char *second_address(const struct replication *replication, unsigned peer)
 {
-    if (replication->peers->is_displaced) return ""; /* I6: the table has the only address that may be used */
+    if (replication_may_be_copy(replication)) return ""; /* I6: its file may list the original's members */
 
     if (leads_from_elsewhere(replication, peer)) return replication->peers->table[peer].said_peer;
     return listed_address(replication, peer);
@@ -162,7 +298,8 @@ void peer_choose_address(struct replication *replication, unsigned number, const
     if (link->connected_out) row->dial_ns = replication->now_ns;
     if (differs && link->connected_out) return;
 
-    bool has_advertised = row->said_peer[0] != 0;
+    /* Only a live connection says where the member is. It may have moved again since an earlier handshake. */
+    bool has_advertised = link->connected_in && row->said_peer[0] != 0;
     bool dials_second = false;
     if (differs && has_advertised && strcmp(row->said_peer, listed_address(replication, number)) == 0) {
         /* The member and our file agree on the new address, so there is no need to alternate. */

@@ -23,21 +23,6 @@ enum { NODE_PROVISIONAL_TIMEOUTS = 4 };
  * for a while, and a source that we trust vouches for its name. A provisional peer can lead this node, but cannot
  * forward commands, fetch data or obtain the cluster's secret (I4, I5). */
 
-void vouched_forget(struct node_peers *peers)
-{
-    peers->voucher = 0;
-    peers->vouched.index = 0;
-    peers->vouched.configuration.incarnation = 0;
-}
-
-/* Records that a known member leads this node. That restarts the wait before provisional peers are heard. The
- * vouched configuration is dropped, because the leader will now bring our log up to date. */
-void node_peers_led(struct replication *replication)
-{
-    vouched_forget(replication->peers);
-    replication->peers->led_at_ns = replication->now_ns;
-}
-
 /* Whether this node has reason to listen to a leader that it does not know. A fresh node always has. A node that a
  * member leads learns of new members from that leader, and needs no provisional peer. */
 bool peers_need_provisional(const struct replication *replication)
@@ -409,8 +394,8 @@ static int peer_verify_directory(struct replication *replication, unsigned numbe
     if (strcmp(row->said_peer, handshake->address) != 0) row->has_led = false;
 
     /* I6: a displaced node answers a member at the addresses that the member advertises. */
-    const bool is_news =
-        strcmp(row->said_peer, handshake->address) != 0 || strcmp(row->said_client, handshake->client) != 0;
+    const bool is_news = !replication->peers->was_reached || strcmp(row->said_peer, handshake->address) != 0 ||
+                         strcmp(row->said_client, handshake->client) != 0;
     if (is_news && replication->peers->is_displaced) node_peers_update(replication);
     replication->peers->was_reached = true;
 

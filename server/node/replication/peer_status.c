@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* peer_status.c - tells the operator about the peers, in the node's log and in its status.
- * Thread: loop. Part of the module peers.c. */
+ * Thread: loop. It reads the table of peers.c, and notes there what it has logged. */
 #include <stdio.h>
 #include <string.h>
 
@@ -8,6 +8,11 @@
 #include "server/node/replication/peers.h"
 
 #define NODE_LOST_NS (1000 * NODE_MS) /* the leader logs a member as lost after this much silence */
+
+struct node_peer_status {
+    /* The advice to run `member move`, if the cluster knows another address of this node; "" = the address is right. */
+    char moved[PROBLEM_LINE_BYTES];
+};
 
 /* The leader logs the loss of a member, and its return. */
 static void peers_log_presence(struct replication *replication)
@@ -57,6 +62,12 @@ bool node_peer_advise_move(const struct replication *replication, unsigned peer,
     bool same_peer = strcmp(m->peer, row->said_peer) == 0;
     if (same_peer && strcmp(m->client, row->said_client) == 0) return false;
 
+    /* A member that has disconnected may have moved since its last handshake, perhaps to where the log has it. */
+    if (peer != replication->options.self) {
+        const struct transport_peer_status link = node_peer_link(replication, peer);
+        if (!link.connected_in && !link.connected_out) return false;
+    }
+
     *ret = problem_fact("%s is at %s, the cluster knows %s", m->name, same_peer ? row->said_client : row->said_peer,
                         same_peer ? m->client : m->peer);
     if (peer == replication->options.self && replication_may_be_copy(replication))
@@ -74,14 +85,14 @@ static void peers_log_moves(struct replication *replication)
 {
     struct problem_text text;
     bool leads = node_is_operational(replication) && raft_is_leader(replication->raft);
-    replication->peers->moved[0] = 0;
+    replication->peer_status->moved[0] = 0;
 
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         struct node_peer *row = &replication->peers->table[peer];
         bool is_self = peer == replication->options.self;
         bool advised = (is_self || leads) && node_peer_advise_move(replication, peer, &text);
         if (advised && !row->move_advised) node_log(replication, NODE_LOG_WARN, "%s", text.line);
-        if (advised && is_self) memcpy(replication->peers->moved, text.line, sizeof text.line);
+        if (advised && is_self) memcpy(replication->peer_status->moved, text.line, sizeof text.line);
         row->move_advised = advised;
     }
 }
@@ -158,7 +169,7 @@ static void warn_of_differences(const struct replication *replication, struct no
                       listed->client, m->client);
     }
 
-    for (uint32_t k = 0; k < replication->listed_count; k++) {
+    for (uint32_t k = 0; k < replication->peers->listed_count; k++) {
         const char *name = replication->peers->listed[k].name;
         if (configuration_has_name(known, name)) continue;
 
@@ -191,7 +202,7 @@ static void peer_progress_status(const struct replication *replication, struct n
         (unsigned long long)given->offset, (unsigned long long)given->bytes);
 }
 
-void peers_status(const struct replication *replication, struct node_status *ret)
+static void peers_status(const struct replication *replication, struct node_status *ret)
 {
     const struct node_options *o = &replication->options;
     const struct storage_configuration *newest = node_configuration_latest(replication);
@@ -243,5 +254,7 @@ void peers_status(const struct replication *replication, struct node_status *ret
 
 const char *node_peers_move_advice(const struct replication *replication)
 {
-    return replication->peers->moved[0] != 0 ? replication->peers->moved : NULL;
+    return replication->peer_status->moved[0] != 0 ? replication->peer_status->moved : NULL;
 }
+
+const struct replication_module node_peer_status_module = {NODE_STATE(peer_status), .status = peers_status};

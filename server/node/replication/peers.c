@@ -84,11 +84,45 @@ void node_peers_handshake_update(struct replication *replication)
     replication->peers->handshake_due = true;
 }
 
+static void vouched_forget(struct node_peers *peers)
+{
+    peers->voucher = 0;
+    peers->vouched.index = 0;
+    peers->vouched.configuration.incarnation = 0;
+}
+
+/* Records that a known member leads this node. That restarts the wait before provisional peers are heard. The
+ * vouched configuration is dropped, because the leader will now bring our log up to date. */
+void node_peers_led(struct replication *replication)
+{
+    vouched_forget(replication->peers);
+    replication->peers->led_at_ns = replication->now_ns;
+}
+
 const struct node_member_options *node_listed_find(const struct replication *replication, const char *name)
 {
-    for (uint32_t k = 0; k < replication->listed_count; k++)
+    for (uint32_t k = 0; k < replication->peers->listed_count; k++)
         if (strcmp(replication->peers->listed[k].name, name) == 0) return &replication->peers->listed[k];
     return NULL;
+}
+
+void replication_listed_set(struct replication *replication, const struct node_member_options *members, uint32_t count)
+{
+    lk_assert(replication->identity.state == IDENTITY_COMPLETE);
+    lk_assert(count <= RAFT_MEMBERS_MAX);
+
+    struct node_peers *peers = replication->peers;
+    const struct node_peer *own = &peers->table[replication->options.self];
+    const char *own_name = replication->options.members[replication->options.self].name;
+    for (uint32_t k = 0; k < count; k++) {
+        if (strcmp(members[k].name, own_name) != 0) continue;
+        if (strcmp(members[k].client, own->said_client) != 0 || strcmp(members[k].peer, own->said_peer) != 0) return;
+
+        memcpy(peers->listed, members, count * sizeof *members);
+        peers->listed_count = count;
+        replication->changed = true;
+        node_peers_update(replication);
+    }
 }
 
 /* --- numbers --------------------------------------------------------------------------------------------------- */
@@ -172,12 +206,7 @@ unsigned node_peer_take(struct replication *replication, enum node_peer_kind kin
         return PEER_NONE;
     }
 
-    /* A fresh node advertises nothing yet. A displaced leader must keep the operator's addresses to admit it. */
-    struct node_peer *row = &replication->peers->table[number];
-    if (kind == NODE_PEER_JOINING && replication->peers->is_displaced) {
-        snprintf(row->said_client, sizeof row->said_client, "%s", client);
-        snprintf(row->said_peer, sizeof row->said_peer, "%s", address);
-    }
+    if (kind == NODE_PEER_JOINING) node_peer_located(replication, number, client, address);
     return number;
 }
 
@@ -248,7 +277,7 @@ void node_peers_fill(struct replication *replication)
         peers_assign(replication, peer, NODE_PEER_MEMBER, member->id, member->name, at.client, at.peer);
 
         /* When this node's own move enters the log, stay connected to the members that have yet to be moved. */
-        if (was_displaced)
+        if (was_displaced && !replication->peers->is_displaced)
             replication->peers->table[peer].dials_second = member_is_at_listed_address(replication, peer);
     }
 
@@ -319,6 +348,7 @@ bool node_peers_step(struct replication *replication)
 
     if (peers->update_due) {
         if (replication->identity.state == IDENTITY_COMPLETE && known != NULL) node_peers_fill(replication);
+        peer_addresses_store(replication);
 
         /* Clear the flag only now, because freeing a row above sets it again. */
         peers->update_due = false;
@@ -343,6 +373,7 @@ bool node_peers_step(struct replication *replication)
 
     if (replication->now_ns < peers->check_at_ns) return false;
     peers->check_at_ns = replication->now_ns + NODE_PEERS_CHECK_NS;
+    peer_addresses_store(replication);
     return true;
 }
 
@@ -356,7 +387,7 @@ static int peers_open(struct replication *replication)
 {
     const struct node_options *o = &replication->options;
     struct node_peer *own = &replication->peers->table[o->self];
-    replication->listed_count = replication->peers_used = o->member_count;
+    replication->listed_count = replication->peers->listed_count = replication->peers_used = o->member_count;
     replication->peers->led_at_ns = node_clock_ns(replication);
 
     /* Keep a copy of the file's contents, because the log's names and addresses will overwrite options.members. */
@@ -373,4 +404,4 @@ static int peers_open(struct replication *replication)
 }
 
 const struct replication_module node_peers_module = {NODE_STATE(peers), .open = peers_open,
-                                                     .deadline_ns = peers_deadline_ns, .status = peers_status};
+                                                     .deadline_ns = peers_deadline_ns};

@@ -5,6 +5,7 @@
 #define LOCKSTEP_SERVER_NODE_REPLICATION_PEERS_H
 
 #include "server/node/replication/replication.h"
+#include "storage/directory/address_file.h"
 
 /* The peer number that stands for "no peer". Other files write RAFT_MEMBERS_MAX. */
 #define PEER_NONE RAFT_MEMBERS_MAX
@@ -19,7 +20,8 @@ struct peer_claim {
 
 struct node_peers {
     struct node_peer table[RAFT_MEMBERS_MAX];            /* by number; this node has a row, too */
-    struct node_member_options listed[RAFT_MEMBERS_MAX]; /* the members of the configuration file */
+    struct node_member_options listed[RAFT_MEMBERS_MAX]; /* the members of the configuration file, as last read */
+    uint32_t listed_count;
     uint64_t handshake_count; /* the source of node_peer.handshake_number, which orders the handshakes */
     uint64_t led_at_ns;       /* when a member last led this node; at first, the start */
     struct peer_claim claims[RAFT_MEMBERS_MAX];
@@ -31,21 +33,26 @@ struct node_peers {
     bool update_due;      /* update the transport's peers at the end of this iteration */
     bool handshake_due;   /* likewise for this node's handshake */
     uint64_t check_at_ns; /* when to look at the connections again */
-    bool is_displaced;    /* this node uses no address from the log (I6) */
-    bool is_confirmed;    /* raft.confirm_move has the token for this cluster and this file */
-    bool was_reached;     /* a member has completed a handshake with this process */
-    /* The advice to run `member move`, if the cluster knows another address of this node; "" = the address is right. */
-    char moved[PROBLEM_LINE_BYTES];
+
+    /* peer_addresses.c */
+    bool is_displaced; /* this node uses no address from the log (I6) */
+    bool is_confirmed; /* raft.confirm_move has the token for this cluster and this file */
+    bool was_reached;  /* a member has reached this node at its addresses, since the log has last moved it elsewhere */
+    char logged_peer[NODE_ADDRESS_BYTES_MAX]; /* this node's peer address in the log, at the last update */
+    struct address_record stored;             /* the content of the file `addresses`; all zero = there is none */
+    bool has_read_stored;
 };
 
 /* --- peer_handshakes.c */
-void vouched_forget(struct node_peers *peers);
 /* Whether this node has reason to listen to a leader that it does not know (I5). */
 bool peers_need_provisional(const struct replication *replication);
 
 /* --- peer_addresses.c */
 /* Decide whether this node may use the addresses in `known`, its newest configuration (I6). */
 void displacement_update(struct replication *replication, const struct configuration *known);
+/* Bring the file `addresses` in line with the table, and wait for the disk if that changes the file. On a full disk
+ * the node continues, so call this periodically, too. */
+void peer_addresses_store(struct replication *replication);
 /* The addresses that the table gets for the member with this peer number; "" = none may be used. */
 struct node_member_options member_addresses(const struct replication *replication, unsigned number,
                                             const struct configuration_member *member);
@@ -55,8 +62,5 @@ bool member_is_at_listed_address(const struct replication *replication, unsigned
 void peer_choose_address(struct replication *replication, unsigned number, const struct transport_peer_status *link);
 /* The address at which to dial this peer; "" = do not dial. */
 const char *address_to_dial(const struct replication *replication, unsigned number);
-
-/* --- peer_status.c */
-void peers_status(const struct replication *replication, struct node_status *ret);
 
 #endif

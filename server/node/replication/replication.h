@@ -77,6 +77,7 @@ struct replication {
     struct node_leadership *leadership;
     struct node_loads *loads;
     struct node_messages *messages;
+    struct node_peer_status *peer_status;
     struct node_peers *peers;
     struct node_promise *promise;
     struct node_retention *retention;
@@ -85,7 +86,8 @@ struct replication {
 NODE_MODULE_TYPE(replication);
 extern const struct replication_module node_clocks_module, node_configurations_module, node_disk_module,
     node_fetch_module, node_handshake_module, node_holds_module, node_leadership_module, node_loads_module,
-    node_messages_module, node_peers_module, node_promise_module, node_donor_module, node_retention_module;
+    node_messages_module, node_peer_status_module, node_peers_module, node_promise_module, node_donor_module,
+    node_retention_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void replication_step(struct replication *replication);
@@ -99,6 +101,7 @@ uint64_t replication_cluster_id(const struct replication *replication);
 uint32_t replication_command_bytes_max(const struct replication *replication);
 bool replication_removed(const struct replication *replication);
 bool replication_may_be_copy(const struct replication *replication);
+void replication_listed_set(struct replication *replication, const struct node_member_options *members, uint32_t count);
 
 /* --- core.c: the interface to the Raft core. */
 
@@ -391,7 +394,8 @@ struct node_peer {
     bool was_refused; /* a log line has said that this peer sent a message that only members may send (I4) */
     bool lost;        /* a log line has said that this member is lost */
 
-    /* The addresses in the member's own configuration file; "" = not known. */
+    /* The addresses in the member's own configuration file, by its last handshake; "" = not known. They may be outdated
+     * unless the member is connected. A displaced leader also puts those here that the operator has given it. */
     char said_client[NODE_ADDRESS_BYTES_MAX], said_peer[NODE_ADDRESS_BYTES_MAX];
     char named_leader[CONFIGURATION_NAME_BYTES_MAX]; /* LISTED: the leader that this peer last named; "" = none (I4) */
     bool move_advised; /* a log line has said that the cluster knows other addresses of this member */
@@ -409,6 +413,9 @@ unsigned node_peer_of(const struct replication *replication, raft_member id);
 unsigned node_peer_take(struct replication *replication, enum node_peer_kind kind, const char *name, const char *client,
                         const char *address);
 void node_peer_release(struct replication *replication, unsigned number); /* does nothing unless the peer is JOINING */
+/* The operator has told this leader that the peer is at these addresses. A displaced node takes none from its log, so
+ * it would otherwise never dial them (I6). */
+void node_peer_located(struct replication *replication, unsigned number, const char *client, const char *address);
 /* What the transport knows of the connections with this peer now. */
 struct transport_peer_status node_peer_link(const struct replication *replication, unsigned peer);
 
@@ -462,7 +469,7 @@ const char *node_peers_move_advice(const struct replication *replication);
 /* The member of this name in this node's configuration file; NULL = none. */
 const struct node_member_options *node_listed_find(const struct replication *replication, const char *name);
 /* If a member's own addresses differ from the configuration's, write the command that corrects them. False: they
- * agree, or the member's addresses are not known. */
+ * agree, or the member is not connected. */
 bool node_peer_advise_move(const struct replication *replication, unsigned peer, struct problem_text *ret);
 
 /* The value of raft.confirm_move that confirms a move of this cluster to the addresses in this node's file (I6). */

@@ -75,7 +75,7 @@ foreach layer, names : {
     'ticks',
     'unknown_outcomes',
   ],
-  'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair'],
+  'membership': ['addresses', 'bootstrap', 'copies', 'members', 'moves', 'repair'],
   'health': ['cluster', 'log_lines', 'measures', 'problems', 'profile'],
 }
   foreach name : names
