@@ -13,7 +13,7 @@
 static bool problem_may_last(const struct world *world, const struct overview_problem *problem)
 {
     switch (problem->code) {
-    case PROBLEM_ADDRESS_DIFFERS: /* members.c moves members, and corrects their files only later */
+    case PROBLEM_ADDRESS_DIFFERS: /* moves.c leaves some addresses out of the log */
     case PROBLEM_CALLS_FAULTING:  /* for a minute after the last fault */
     case PROBLEM_DISK_CORRUPT:
     case PROBLEM_MACHINE_DEGRADED:

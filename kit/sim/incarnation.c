@@ -44,15 +44,14 @@ static void survivor_inspect(struct member *m, struct inspect_view *ret)
 int incarnation_recover(struct member *m)
 {
     const struct sim_plan *plan = &m->world->plan;
-    char name[8], client[8], peer[8], why[1024];
+    char why[1024];
     struct restore_result result;
-    snprintf(name, sizeof name, "n%u", m->i + 1);
-    snprintf(client, sizeof client, "n%u:1", m->i + 1);
-    snprintf(peer, sizeof peer, "%u:2", m->i); /* sim_net's address format */
+    struct node_member_options own;
+    moves_describe(m, &own);
 
     const uint64_t cluster_id = random_u64(&m->world->random);
     const uint64_t random_id = random_u64(&m->world->random);
-    const struct restore_options options = {.storage = {.directory = name,
+    const struct restore_options options = {.storage = {.directory = own.name,
                                                         .ring_bytes = world_growth(m->world) * plan->ring_bytes,
                                                         .journal_bytes = world_growth(m->world) * plan->journal_bytes,
                                                         .map_bytes = 1 << 30,
@@ -61,9 +60,9 @@ int incarnation_recover(struct member *m)
                                                         .disk = sim_disk(m->host.disk),
                                                         .kv = sim_kv(m->host.kv)},
                                             .cluster = "sim",
-                                            .node = name,
-                                            .client = client,
-                                            .peer = peer,
+                                            .node = own.name,
+                                            .client = own.client,
+                                            .peer = own.peer,
                                             .cluster_id = cluster_id,
                                             .random_id = random_id};
 

@@ -430,6 +430,7 @@ static void summary_print(uint64_t real_us)
         [COUNT_LARGE_STEPS] = "large steps",
         [COUNT_REPEATED_STEPS] = "steps repeated after a chunk",
         [COUNT_PROMISES] = "tests of may_fail",
+        [COUNT_MOVES] = "changes of address",
         [COUNT_CLONES] = "cloned nodes",
         [COUNT_CLONE_LEADERS] = "leaders after a confirmed move",
         [COUNT_WAITED] = "commands and ticks left messages waiting",

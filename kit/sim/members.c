@@ -11,8 +11,7 @@
 #include "server/node/layers.h"
 #include "kit/sim/world.h"
 
-/* Request a membership change for node i, at the leader that a random node knows. */
-static void members_request_change(struct world *world, enum node_change_kind kind, unsigned i)
+void members_request_change(struct world *world, enum node_change_kind kind, const struct node_member_options *member)
 {
     struct member *m = &world->members[random_below(&world->random, world->plan.nodes)];
     if (m->host.node == NULL) return;
@@ -21,16 +20,13 @@ static void members_request_change(struct world *world, enum node_change_kind ki
     if (m->host.node == NULL || world_paused(m)) return;
 
     struct node_change_request request = {.kind = kind};
-    snprintf(request.name, sizeof request.name, "n%u", i + 1);
-    if (kind == NODE_CHANGE_REPLACE) snprintf(request.old_name, sizeof request.old_name, "n%u", i + 1);
-    if (kind == NODE_CHANGE_ADD) {
-        snprintf(request.client, sizeof request.client, "n%u:1", i + 1);
-        snprintf(request.peer, sizeof request.peer, "%u:2", i); /* sim_net's address format */
-        request.learner = random_chance(&world->random, 1, 4);
+    memcpy(request.name, member->name, sizeof request.name);
+    if (kind == NODE_CHANGE_REPLACE) memcpy(request.old_name, member->name, sizeof request.old_name);
+    if (kind == NODE_CHANGE_ADD || kind == NODE_CHANGE_REPLACE || kind == NODE_CHANGE_MOVE) {
+        memcpy(request.client, member->client, sizeof request.client);
+        memcpy(request.peer, member->peer, sizeof request.peer);
     }
-    if (kind == NODE_CHANGE_MOVE) /* move the client address, which the simulation never dials */
-        snprintf(request.client, sizeof request.client, "n%u:%u", i + 1,
-                 (unsigned)random_between(&world->random, 1, 9));
+    request.learner = kind == NODE_CHANGE_ADD && random_chance(&world->random, 1, 4);
     request.force = kind == NODE_CHANGE_REMOVE && random_chance(&world->random, 1, 3);
     request.priority = (uint8_t)random_below(&world->random, 3);
     request.sets_priority = kind == NODE_CHANGE_ADD || (kind == NODE_CHANGE_REPLACE && request.priority != 0);
@@ -45,6 +41,7 @@ static void members_request_change(struct world *world, enum node_change_kind ki
     }
 
     sim_host_wake(&m->host, NODE_LOOP);
+    const unsigned i = (unsigned)(member->name[1] - '1');
     trace_event(&world->trace, world->now_ns, m->i, TRACE_MEMBERS, kind, i, (uint64_t)(int64_t)rc, request.force);
 }
 
@@ -71,16 +68,19 @@ void members_operate(struct world *world)
     uint8_t role = checks_role(world, i);
     if (m->id == 0 || world->survivor.m != NULL) return; /* the directory is still empty, or no node leads */
 
+    struct node_member_options listed;
+    moves_describe(m, &listed);
+
     /* Choose an action that fits the node's role. A wiped voter stays in the configuration under its old id, so that
      * node is replaced and not added. */
     if (role == 0 && m->was_member) {
         members_wipe_node(world, i); /* a removed member's directory is of no more use */
     } else if (role == 0 && world->lost != 0 && i == world->lost_i) {
-        members_request_change(world, NODE_CHANGE_REPLACE, i);
+        members_request_change(world, NODE_CHANGE_REPLACE, &listed);
     } else if (role == 0) {
-        members_request_change(world, NODE_CHANGE_ADD, i);
+        members_request_change(world, NODE_CHANGE_ADD, &listed);
     } else if (role == RAFT_LEARNER && !random_chance(&world->random, 1, 4)) {
-        members_request_change(world, NODE_CHANGE_PROMOTE, i);
+        members_request_change(world, NODE_CHANGE_PROMOTE, &listed);
     } else if (role == RAFT_VOTER && world->lost == 0 && random_chance(&world->random, 1, 2)) {
         m->given_up = true; /* only for the check below */
         bool may = checks_majority_left(world);
@@ -91,28 +91,10 @@ void members_operate(struct world *world)
         world->lost_i = i;
         members_wipe_node(world, i);
     } else if (random_chance(&world->random, 1, 3)) {
-        members_request_change(world, NODE_CHANGE_MOVE, i);
+        moves_begin(world, m);
     } else if (world->lost == 0) {
-        members_request_change(world, NODE_CHANGE_REMOVE, i);
+        members_request_change(world, NODE_CHANGE_REMOVE, &listed);
     }
-}
-
-/* Give the node's file the client address that its log has. After a restart the file has the first address again, so
- * the node is displaced until then (I6). */
-static void members_correct_file(struct member *m)
-{
-    struct replication *replication = &m->host.node->replication;
-    const struct storage_configuration *known = node_configuration_latest_or_joined(replication);
-    if (known == NULL) return;
-
-    const struct configuration_member *logged =
-        configuration_find(&known->configuration, m->host.node->identity.member_id);
-    struct node_peer *own = (struct node_peer *)(uintptr_t)node_peer_at(replication, replication->options.self);
-    if (logged == NULL || strcmp(own->said_client, logged->client) == 0) return;
-
-    memcpy(own->said_client, logged->client, sizeof own->said_client);
-    node_peers_update(replication);
-    node_peers_handshake_update(replication);
 }
 
 /* The settings are changed in the running node. A restart would add nothing that other faults do not cover. */
@@ -121,8 +103,6 @@ void members_trust(struct member *m)
     static struct node_status status;
     if (m->world->now_ns < m->trust_look_ns) return;
     m->trust_look_ns = m->world->now_ns + 100 * SIM_MS;
-
-    members_correct_file(m);
 
     node_status_read(m->host.node, &status);
     char *trusted = m->host.node->options.trusted_peers;

@@ -49,6 +49,7 @@ lib_simulator = static_library(
   'linearizable.c',
   'lists.c',
   'members.c',
+  'moves.c',
   'memory.c',
   'nodes.c',
   'notes.c',

@@ -67,6 +67,7 @@ void world_open(struct world *world, const struct sim_plan *plan, struct copies 
     for (unsigned kind = 0; kind < FAULTS; kind++) world->fault_due_ns[kind] = SIM_NEVER;
     world->faults_next_ns = SIM_NEVER;
     world->clones_due_ns = plan->clone_ns != 0 ? plan->clone_ns : SIM_NEVER;
+    world->moves.due_ns = SIM_NEVER;
     world->admin.due_ns = plan->troubles_machine ? world->now_ns : SIM_NEVER;
 
     witness_open(world);
@@ -122,11 +123,13 @@ static void loop_iterate(struct member *m)
     /* After a power cut within the iteration, the node's memory reflects work that never happened, so skip the
      * checks. */
     if (!sim_disk_powered(m->host.disk)) {
+        m->place = (struct sim_place){0};
         world_crash(world, m->i, true, restart_soon(world));
         return;
     }
 
     checks_after_iteration(m);
+    moves_check(m);
     members_trust(m);
 
     const char *why = "told to stop";
@@ -197,7 +200,8 @@ enum {
     DUE_WATCHERS,
     DUE_STREAMS,
     DUE_FAULTS,
-    DUE_CLONES
+    DUE_CLONES,
+    DUE_MOVES
 };
 
 struct due {
@@ -239,6 +243,7 @@ static struct due next_due(struct world *world)
     due_consider(&due, world->streams_due_ns, DUE_STREAMS, NULL, 0);
     due_consider(&due, world->faults_next_ns, DUE_FAULTS, NULL, 0);
     due_consider(&due, world->clones_due_ns, DUE_CLONES, NULL, 0);
+    due_consider(&due, world->moves.due_ns, DUE_MOVES, NULL, 0);
     return due;
 }
 
@@ -271,6 +276,7 @@ bool world_step(struct world *world, uint64_t end_ns)
     case DUE_STREAMS: streams_work(world); break;
     case DUE_FAULTS: faults_work(world); break;
     case DUE_CLONES: clones_happen(world); break;
+    case DUE_MOVES: moves_work(world); break;
     default: lk_unreachable();
     }
     return true;

@@ -57,6 +57,24 @@ struct seen {
     bool operational; /* the node's log is open */
 };
 
+/* A node's ports, as offsets from those at which the cluster was bootstrapped. */
+struct sim_ports {
+    unsigned client, peer;
+};
+
+/* What decides whether a node may serve at its addresses, and whether it has done so (A42). */
+struct sim_place {
+    raft_member id;
+    uint64_t cluster_id;
+    struct sim_ports ports;
+    char logged_peer[NODE_ADDRESS_BYTES_MAX];
+
+    uint64_t start; /* member.starts */
+    raft_index configuration_index;
+    uint64_t serves_since_ns;
+    bool has_served; /* for long enough that a restart must not stop it */
+};
+
 struct member {
     struct sim_host host; /* first, so that sim_host_working leads to the member */
     struct world *world;
@@ -113,6 +131,11 @@ struct member {
     raft_member id;         /* the id that the directory has had since it was first opened */
     uint64_t trust_look_ns; /* when the operator next looks for the problem peer_unknown */
     bool was_member;        /* the node has been a member with this directory */
+
+    struct sim_ports ports; /* in the configuration file */
+    bool stays_unlogged;    /* the operator runs no `member move` for these ports */
+    bool file_has_changed;  /* since the running node has read it */
+    struct sim_place place; /* after the node's last iteration */
 };
 
 /* A client: one operation at a time. */
@@ -314,6 +337,7 @@ enum count {
     COUNT_REPEATED_STEPS,
     COUNT_LARGE_STEPS,
     COUNT_PROMISES,
+    COUNT_MOVES,
     COUNT_CLONES,
     COUNT_CLONE_LEADERS,
     COUNT_LAGS,
@@ -447,6 +471,10 @@ struct world {
     struct survivor survivor;
     struct stale_copy stale_copy;
     uint64_t clones_due_ns;
+    struct {
+        uint64_t due_ns; /* when the operator next looks at the addresses */
+        uint64_t led_ns; /* when the operator last saw a leader */
+    } moves;
     unsigned incarnations;    /* new incarnations of the cluster that have begun */
     uint64_t repaired;        /* entries and snapshots that peers supplied */
     uint64_t healed;          /* entries and snapshots that a running node replaced by itself */
@@ -560,11 +588,19 @@ int incarnation_recover(struct member *m);
 void incarnation_end(struct world *world); /* if a survivor is waiting, begin the new incarnation now */
 
 /* members.c */
-/* Follow the advice of a node that rejects a member (I4), or whose file has an old address (I6). */
+/* Follow the advice of a node that rejects a member (I4). */
 void members_trust(struct member *m);
 void members_operate(struct world *world);
+/* Request a change for the member with this name, at the leader that a random node knows. */
+void members_request_change(struct world *world, enum node_change_kind kind, const struct node_member_options *member);
 bool members_change_runs(struct world *world); /* whether a requested change is not yet known to have ended */
 void members_changed(struct member *m, const struct node_change_result *result);
+
+/* moves.c */
+void moves_describe(const struct member *m, struct node_member_options *ret); /* as the configuration file does */
+void moves_begin(struct world *world, struct member *m);
+void moves_work(struct world *world);
+void moves_check(struct member *m); /* after each iteration */
 
 /* memory.c */
 /* Put the shared-memory filter over the transport `beneath`. Closing the filter closes `beneath` too. */
