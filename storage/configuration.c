@@ -7,6 +7,7 @@
  *               48 cluster_id u64   56 incarnation u32   60 format_level u32
  *               64 first_quota_bytes u64   72 secret[32]  104 keys_max u64
  *              112 members, then removed names[64], then a struct machine_record (machine_change.h)
+ *                   Version 600 ends with a struct quota_record. A configuration without one has version 200.
  * member         0 id u64   8 role u8   9 priority u8  10 zero[6]
  *               16 name[64]   80 client[272]  352 peer[272]: texts end with a 0 and are padded with zeros */
 #include "storage/configuration.h"
@@ -20,7 +21,7 @@
 #include "base/little.h"
 #include "lockstep/errors.h"
 
-enum { CONFIGURATION_MAGIC = 0x4743534c /* "LSCG" */, CRC_FROM = 8 };
+enum { CONFIGURATION_MAGIC = 0x4743534c /* "LSCG" */, CRC_FROM = 8, VERSION_WITH_QUOTA = 600 };
 
 struct configuration_head {
     uint32_t magic, crc, version, bytes;
@@ -44,7 +45,8 @@ struct member_bytes {
 static_assert(sizeof(struct configuration_head) == 112, "as documented");
 static_assert(sizeof(struct member_bytes) == 624, "as documented");
 static_assert(sizeof(struct configuration_head) + RAFT_MEMBERS_MAX * sizeof(struct member_bytes) +
-                      sizeof((struct configuration *)0)->removed + sizeof(struct machine_record) ==
+                      sizeof((struct configuration *)0)->removed + sizeof(struct machine_record) +
+                      sizeof(struct quota_record) ==
                   CONFIGURATION_BYTES_MAX,
               "the header promises space for every configuration");
 
@@ -64,12 +66,32 @@ static bool member_valid(const struct configuration_member *m)
            configuration_text_valid(m->peer, sizeof m->peer);
 }
 
+bool configuration_can_record_quota(const struct configuration *c)
+{
+    return c->format_level >= VERSION_WITH_QUOTA;
+}
+
+static bool configuration_quota_valid(const struct configuration *c)
+{
+    const struct quota_record *quota = &c->quota;
+    if (quota->wanted_bytes == 0) return quota->before_bytes == 0 && quota->after_bytes == 0;
+    if (quota->before_bytes == 0 || quota->before_bytes > quota->wanted_bytes) return false;
+    if (quota->after_bytes == 0 || quota->after_bytes > quota->wanted_bytes) return false;
+    return configuration_can_record_quota(c);
+}
+
+static uint32_t configuration_version(const struct configuration *c)
+{
+    return c->quota.wanted_bytes != 0 ? VERSION_WITH_QUOTA : FORMAT_LEVEL_FIRST;
+}
+
 bool configuration_valid(const struct configuration *c)
 {
     if (c->member_count == 0 || c->member_count > RAFT_MEMBERS_MAX) return false;
     if (c->level < DURABILITY_LEVEL_FSYNC || c->level > DURABILITY_LEVEL_OS) return false;
     if ((c->cluster_id == 0) != (c->incarnation == 0)) return false;
     if (!machine_record_valid(&c->machine) || c->removed_count > CONFIGURATION_REMOVED_MAX) return false;
+    if (!configuration_quota_valid(c)) return false;
 
     for (uint32_t i = 0; i < c->removed_count; i++)
         if (!configuration_text_valid(c->removed[i], sizeof c->removed[i])) return false;
@@ -166,7 +188,7 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
 
     struct configuration_head head = {
         .magic = CONFIGURATION_MAGIC,
-        .version = FORMAT_WRITTEN(CONFIGURATION, c->format_level),
+        .version = configuration_version(c),
         .bytes = (uint32_t)(sizeof head + c->member_count * sizeof(struct member_bytes)),
         .uncommitted_bytes_max = c->uncommitted_bytes_max,
         .level = c->level,
@@ -201,6 +223,11 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
 
     memcpy(to + head.bytes, &c->machine, machine_record_bytes(&c->machine));
     head.bytes += machine_record_bytes(&c->machine);
+
+    if (head.version >= VERSION_WITH_QUOTA) {
+        memcpy(to + head.bytes, &c->quota, sizeof c->quota);
+        head.bytes += sizeof c->quota;
+    }
 
     /* The checksum covers most of the header, so the header is written once before and once after computing the CRC. */
     memcpy(to, &head, sizeof head);
@@ -257,7 +284,9 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
         return LOCKSTEP_ECORRUPT;
     const size_t removed_at = sizeof head + head.member_count * sizeof(struct member_bytes);
     const size_t members_end = removed_at + head.removed_count * sizeof ret->removed[0];
-    if (bytes < members_end || bytes - members_end > sizeof ret->machine) return LOCKSTEP_ECORRUPT;
+    const size_t quota_bytes = head.version >= VERSION_WITH_QUOTA ? sizeof ret->quota : 0;
+    const size_t machine_end = bytes - quota_bytes;
+    if (machine_end < members_end || machine_end - members_end > sizeof ret->machine) return LOCKSTEP_ECORRUPT;
 
     struct configuration c = {
         .uncommitted_bytes_max = head.uncommitted_bytes_max,
@@ -276,8 +305,11 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
     };
 
     /* The machine record takes the remaining bytes. Their number must agree with the record's own count of skips. */
-    memcpy(&c.machine, at + members_end, bytes - members_end);
-    if (bytes - members_end != machine_record_bytes(&c.machine)) return LOCKSTEP_ECORRUPT;
+    memcpy(&c.machine, at + members_end, machine_end - members_end);
+    if (machine_end - members_end != machine_record_bytes(&c.machine)) return LOCKSTEP_ECORRUPT;
+
+    memcpy(&c.quota, at + machine_end, quota_bytes);
+    if (head.version != configuration_version(&c)) return LOCKSTEP_ECORRUPT;
 
     for (uint32_t i = 0; i < head.member_count; i++)
         if (!member_read(at + sizeof head + i * sizeof(struct member_bytes), &c.members[i])) return LOCKSTEP_ECORRUPT;

@@ -52,6 +52,14 @@ struct machine_constants {
     uint8_t secret[CONFIGURATION_SECRET_BYTES]; /* never shown; independent of the cluster's id */
 };
 
+/* The quota that the leader has lowered for lack of disk space (J11). A command in a later entry changes the state's
+ * quota, so the record holds both before and after that command. Any other quota was set by an operator, and makes the
+ * record void. All zero = there is no record. */
+struct quota_record {
+    uint64_t wanted_bytes; /* the quota that returns when the disks have space */
+    uint64_t before_bytes, after_bytes;
+};
+
 struct configuration {
     /* R10: a leader appends no larger entry, and no more uncommitted bytes in total. The ring of each member is at
      * least four times as large. This limit never decreases. */
@@ -71,6 +79,7 @@ struct configuration {
     uint32_t removed_count;
     char removed[CONFIGURATION_REMOVED_MAX][CONFIGURATION_NAME_BYTES_MAX];
     struct machine_record machine;
+    struct quota_record quota; /* only if configuration_can_record_quota() */
 };
 
 /* The configuration of the entry at this index. */
@@ -86,9 +95,11 @@ bool configuration_is_newer(const struct storage_configuration *a, const struct 
 
 /* Whether the configuration fulfils these rules: 1 to RAFT_MEMBERS_MAX members with known roles and different ids, none
  * of them 0; a voter before the change, and a voter after; printable, non-empty names and addresses; a
- * known level; cluster id and incarnation both set or both 0. Names may repeat: a replaced node and its replacement
- * have the same name. */
+ * known level; cluster id and incarnation both set or both 0; no quota record, or one with quotas from 1 to the wanted
+ * one. Names may repeat: a replaced node and its replacement have the same name. */
 bool configuration_valid(const struct configuration *configuration);
+/* Whether the configuration's format level has the quota record. */
+bool configuration_can_record_quota(const struct configuration *configuration);
 bool configuration_is_joint(const struct configuration *configuration);
 /* Turn a joint configuration into the configuration that follows it. Any other configuration stays as it is. */
 void configuration_end_joint(struct configuration *joint);
@@ -107,8 +118,8 @@ void configuration_removed_update(struct configuration *next, const struct confi
 
 enum {
     CONFIGURATION_BYTES_MIN = 112 + 16 + 64 + 272 + 272 + offsetof(struct machine_record, skipped),
-    CONFIGURATION_BYTES_MAX =
-        112 + RAFT_MEMBERS_MAX * (16 + 64 + 272 + 272) + CONFIGURATION_REMOVED_MAX * 64 + sizeof(struct machine_record),
+    CONFIGURATION_BYTES_MAX = 112 + RAFT_MEMBERS_MAX * (16 + 64 + 272 + 272) + CONFIGURATION_REMOVED_MAX * 64 +
+                              sizeof(struct machine_record) + sizeof(struct quota_record),
 };
 /* Write as bytes: little-endian, versioned, checksummed, a multiple of 8 long. Asserts that the configuration is
  * valid. */

@@ -31,7 +31,7 @@ static void look(const uint8_t *bytes, size_t count)
 static void mend(uint8_t *at, size_t count, size_t members)
 {
     memcpy(at, "LSCG", 4);
-    little_put32(at + 8, CONFIGURATION_VERSION);
+    little_put32(at + 8, CONFIGURATION_VERSION_BEFORE); /* the layout without a quota record */
     little_put32(at + 12, (uint32_t)count);
     little_put32(at + 24, 1 + (at[24] & 1));
     little_put32(at + 28, (uint32_t)members);

@@ -279,8 +279,10 @@ class SmallDisks(DiskCase):
         self.assertEqual(node.write(b"del key0").code, 0)
 
         # The later files are usually empty, but get the node's space if it is just moving between two of its files.
+        cluster.stop()
         for file in node.data.glob("somebody-elses-*"):
             file.unlink()
+        cluster.start().leader()
         until(lambda: node.metric("state_quota_bytes") == quota_bytes, settings.timeout(60), node.tail)
 
 

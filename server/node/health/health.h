@@ -170,8 +170,8 @@ bool node_commands_keep_faulting(const struct health *health, struct problem_tex
 /* --- quota.c --- */
 
 /* As the leader, lower the quota for as long as the state would outgrow the disks (J11). */
-void node_quota_check(struct health *health, const struct node_status *status, const struct application_totals *totals);
-/* For this node's report. */
+void node_quota_check(struct health *health, const struct node_status *status, const struct application *figures);
+/* For this node's report: the lowering, unless the log records it. */
 struct quota_lowering node_quota_lowering(const struct health *health);
 /* Add a warning if this node's disk is too small for the quota or the state. */
 void node_quota_warn(const struct health *health, const struct application_totals *totals, struct node_status *ret);

@@ -370,7 +370,7 @@ void node_overview_refresh(struct health *health, const struct node_status *stat
     health->overview->due_ns = health->now_ns + OVERVIEW_UPDATE_NS;
     overview_update(health, status);
     history_sample(health->overview, status);
-    node_quota_check(health, status, &health->overview->application.figures.totals);
+    node_quota_check(health, status, &health->overview->application.figures);
 }
 
 const struct health_module node_overview_module = {NODE_STATE(overview), .deadline_ns = application_deadline_ns,

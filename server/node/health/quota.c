@@ -5,7 +5,11 @@
  * first quota prevents that. But an operator can raise it, a backup can be restored to smaller disks, and other files
  * can take the space. So each member warns if the quota is too high for its disk, and the leader lowers the quota once
  * the stored state comes near what the disks of a majority sustain. It restores the quota when they have space
- * again. */
+ * again.
+ *
+ * The state has only the quota in force. The quota to restore is in the configuration (struct quota_record), and so in
+ * every snapshot and backup. Below format level 600, the members can only remember it, and tell it to each other. */
+#include <string.h>
 #include <sys/param.h>
 
 #include "base/text.h"
@@ -14,17 +18,18 @@
 #include "server/node/health/health.h"
 #include "storage/budget.h"
 
-#define QUOTA_RETRY_NS (1000 * NODE_MS) /* time for a proposed quota to be applied */
+#define QUOTA_PAUSE_NS (1000 * NODE_MS) /* between two changes of the quota */
 
 enum { QUOTA_PER_STEP_MIN = 16 }; /* the estimates are too noisy for smaller changes */
 
 struct node_quota {
     uint64_t due_ns;
-    uint64_t logged_bytes;          /* the proposed quota that the last log line has named; 0 once it is applied */
     raft_index snapshot;            /* the newest, */
     uint64_t snapshot_usage_bytes;  /* and the usage when it came into force */
     struct quota_lowering lowering; /* that has set the present quota */
-    struct quota_lowering proposed; /* by this node, and not applied yet */
+    /* Only while the configuration has no record: */
+    struct quota_lowering remembered; /* that has set the present quota */
+    struct quota_lowering proposed;   /* by this node, and not applied yet */
 };
 
 /* The most space that a disk of this size can give to a node with this node's journal. */
@@ -36,12 +41,13 @@ static uint64_t quota_disk_bytes(const struct health *health, uint64_t size_byte
 }
 
 /* The state that a member's disk sustains. Members do not report the size of their own files, so assume that each has
- * at least this node's space, unless its whole disk is smaller. UINT64_MAX = not known. */
-static uint64_t quota_member_bytes(const struct health *health, const struct node_status *status, unsigned peer)
+ * at least this node's space, unless its whole disk is smaller. Returns unknown_bytes if it has not reported. */
+static uint64_t quota_member_bytes(const struct health *health, const struct node_status *status, unsigned peer,
+                                   uint64_t unknown_bytes)
 {
     const struct member_view *view = node_view_of(health, peer);
     const struct overview_figures *figures = &view->latest.health.figures;
-    if (!view->has_reported || figures->disk_total_bytes == 0) return UINT64_MAX;
+    if (!view->has_reported || figures->disk_total_bytes == 0) return unknown_bytes;
 
     /* The measured space misses files that are just being written or deleted, which can take about one share. */
     uint64_t own_bytes = MIN(status->storage.space_bytes, UINT64_MAX / 2) / (BUDGET_SHARES - 1) * BUDGET_SHARES;
@@ -51,7 +57,7 @@ static uint64_t quota_member_bytes(const struct health *health, const struct nod
 
 /* If this much state is too large for a majority of the voters, returns what the best of those sustains; else 0. */
 static uint64_t quota_outgrown_bytes(const struct health *health, const struct node_status *status,
-                                     uint64_t state_bytes)
+                                     uint64_t state_bytes, uint64_t unknown_bytes)
 {
     unsigned voters = 0, outgrown = 0;
     uint64_t best_bytes = 0;
@@ -59,7 +65,7 @@ static uint64_t quota_outgrown_bytes(const struct health *health, const struct n
         if (!status->members[peer].voter) continue;
         voters++;
 
-        uint64_t bytes = quota_member_bytes(health, status, peer);
+        uint64_t bytes = quota_member_bytes(health, status, peer, unknown_bytes);
         if (bytes >= state_bytes) continue;
         outgrown++;
         best_bytes = MAX(best_bytes, bytes);
@@ -110,7 +116,7 @@ static uint64_t quota_usage_bytes(const struct application_totals *totals, uint6
     return MAX(sustained_bytes, (uint64_t)(usage_bytes * growth));
 }
 
-/* Proposes the command of `lockstep state quota`. If it is lost, a later check repeats it. */
+/* Proposes the command of `lockstep state quota`. If it is lost with this leadership, the next leader decides again. */
 static int quota_propose(struct health *health, uint64_t bytes)
 {
     const struct pb_limits limits = {.quota = bytes};
@@ -123,17 +129,32 @@ static int quota_propose(struct health *health, uint64_t bytes)
     return node_propose_from(&health->requests, &command, NODE_ORIGIN_NOBODY, 0);
 }
 
-struct quota_lowering node_quota_lowering(const struct health *health)
+/* Makes the configuration hold this record, if its format level can. */
+static int quota_record_propose(struct health *health, struct quota_record record)
 {
-    return health->quota->lowering;
+    struct configuration next;
+    const struct configuration *now = &node_configuration_latest(&health->replication)->configuration;
+    if (!configuration_can_record_quota(now) || memcmp(&now->quota, &record, sizeof record) == 0) return 0;
+
+    node_wake(health, NODE_LOOP);
+    int rc = node_configuration_prepare(&health->requests, &next);
+    if (rc != 0) return rc;
+
+    next.quota = record;
+    return node_propose_configuration(&health->requests, &next);
 }
 
-/* Finds the lowering that has set this quota. All members report it, so that it outlives the leader that made it. */
-static struct quota_lowering quota_find_lowering(const struct health *health, uint64_t quota_bytes)
+struct quota_lowering node_quota_lowering(const struct health *health)
+{
+    return health->quota->remembered;
+}
+
+/* Finds the lowering that has set this quota in the members' memory. All report it, so that it outlives a leader. */
+static struct quota_lowering quota_recall_lowering(const struct health *health, uint64_t quota_bytes)
 {
     const struct node_quota *q = health->quota;
     if (q->proposed.to_bytes == quota_bytes) return q->proposed;
-    if (q->lowering.to_bytes == quota_bytes) return q->lowering;
+    if (q->remembered.to_bytes == quota_bytes) return q->remembered;
 
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct member_view *view = node_view_of(health, peer);
@@ -142,14 +163,35 @@ static struct quota_lowering quota_find_lowering(const struct health *health, ui
     return (struct quota_lowering){0};
 }
 
+/* Finds out whether a leader has lowered the quota to this value, and from which. */
+static void quota_update_lowering(struct health *health, uint64_t quota_bytes)
+{
+    struct node_quota *q = health->quota;
+    const struct quota_record *record = &node_configuration_latest(&health->replication)->configuration.quota;
+    const bool is_recorded = quota_bytes == record->before_bytes || quota_bytes == record->after_bytes;
+
+    /* An operator who sets the lowered quota again wants to keep it. */
+    const bool is_operators =
+        raft_is_leader(health->raft) && node_proposals_quota_command(&health->requests).operator_bytes == quota_bytes;
+    const bool needs_memory = record->wanted_bytes == 0 && !is_operators;
+
+    q->remembered = needs_memory ? quota_recall_lowering(health, quota_bytes) : (struct quota_lowering){0};
+    if (!needs_memory || q->proposed.to_bytes == quota_bytes) q->proposed = (struct quota_lowering){0};
+
+    q->lowering = q->remembered;
+    if (is_recorded && !is_operators && quota_bytes < record->wanted_bytes)
+        q->lowering = (struct quota_lowering){.from_bytes = record->wanted_bytes, .to_bytes = quota_bytes};
+}
+
 /* The quota that should be in force. wanted_bytes: the quota before any lowering. */
 static uint64_t quota_choose_bytes(const struct health *health, const struct node_status *status,
-                                   const struct application_totals *totals, uint64_t wanted_bytes)
+                                   const struct application_totals *totals, uint64_t wanted_bytes,
+                                   uint64_t unknown_bytes)
 {
     uint64_t stored_bytes = quota_stored_bytes(health, status, totals, wanted_bytes);
 
     /* Act at half of the limit, because the state can grow a lot before the next snapshot is complete. */
-    uint64_t sustained_bytes = quota_outgrown_bytes(health, status, 2 * stored_bytes);
+    uint64_t sustained_bytes = quota_outgrown_bytes(health, status, 2 * stored_bytes, unknown_bytes);
     if (sustained_bytes == 0 || sustained_bytes >= MAX(wanted_bytes, stored_bytes)) return wanted_bytes;
 
     uint64_t step_bytes = totals->quota_bytes / QUOTA_PER_STEP_MIN;
@@ -161,39 +203,58 @@ static uint64_t quota_choose_bytes(const struct health *health, const struct nod
     return has_space ? sustained_bytes : totals->quota_bytes;
 }
 
-void node_quota_check(struct health *health, const struct node_status *status, const struct application_totals *totals)
+/* What an operator can do about a lowered quota. */
+static const char *quota_advice(const struct health *health)
+{
+    if (configuration_can_record_quota(&node_configuration_latest(&health->replication)->configuration))
+        return "free some space or delete data, and the quota returns automatically";
+
+    return "free some space or delete data, and the quota returns automatically; if all nodes were down before "
+           "`lockstep cluster finalize-upgrade`, run `lockstep state quota SIZE`";
+}
+
+/* Whether this node leads, and these figures show the newest quota of its log. An older one would undo a command. */
+static bool quota_may_change(const struct health *health, const struct application *figures)
+{
+    if (!raft_is_leader(health->raft) || health->stopping || health->options.is_read_only) return false;
+    if (node_machine_is_starting(&health->apply) || health->now_ns < health->quota->due_ns) return false;
+    return figures->index >= node_proposals_quota_command(&health->requests).index;
+}
+
+void node_quota_check(struct health *health, const struct node_status *status, const struct application *figures)
 {
     struct node_quota *q = health->quota;
-    if (totals->quota_bytes == 0) return;
+    const struct application_totals *totals = &figures->totals;
+    if (totals->quota_bytes == 0 || !node_is_operational(health)) return;
 
     if (q->snapshot != status->storage.snapshot) q->snapshot_usage_bytes = totals->bytes;
     q->snapshot = status->storage.snapshot;
 
-    q->lowering = quota_find_lowering(health, totals->quota_bytes);
-    if (q->proposed.to_bytes == totals->quota_bytes) q->proposed = (struct quota_lowering){0};
-    if (q->logged_bytes == totals->quota_bytes) q->logged_bytes = 0;
+    quota_update_lowering(health, totals->quota_bytes);
+    if (!quota_may_change(health, figures)) return;
 
-    /* A replica that replays the log shows quotas of the past. */
-    if (status->raft.role != RAFT_LEADER || node_machine_is_starting(&health->apply)) return;
-    if (health->now_ns < q->due_ns) return;
-
+    /* A member that has not reported, as after a restart, is no reason to lower the quota, and none to raise it. */
     uint64_t wanted_bytes = MAX(q->lowering.from_bytes, totals->quota_bytes);
-    uint64_t bytes = quota_choose_bytes(health, status, totals, wanted_bytes);
+    uint64_t bytes = quota_choose_bytes(health, status, totals, wanted_bytes, UINT64_MAX);
+    if (bytes > totals->quota_bytes)
+        bytes = MAX(quota_choose_bytes(health, status, totals, wanted_bytes, 1), totals->quota_bytes);
+
+    /* The record comes first, so that no log has the command without it. */
+    struct quota_record record = {0};
+    if (MIN(bytes, totals->quota_bytes) < wanted_bytes)
+        record = (struct quota_record){
+            .wanted_bytes = wanted_bytes, .before_bytes = totals->quota_bytes, .after_bytes = bytes};
+    if (quota_record_propose(health, record) != 0) return;
     if (bytes == totals->quota_bytes || quota_propose(health, bytes) != 0) return;
 
     if (bytes < wanted_bytes) q->proposed = (struct quota_lowering){.from_bytes = wanted_bytes, .to_bytes = bytes};
-    q->due_ns = health->now_ns + QUOTA_RETRY_NS;
+    q->due_ns = health->now_ns + QUOTA_PAUSE_NS;
     node_wake(health, NODE_LOOP);
-
-    /* While the replica applies nothing, the proposal is repeated, but one log line is enough. */
-    if (bytes == q->logged_bytes) return;
-    q->logged_bytes = bytes;
 
     if (bytes < totals->quota_bytes)
         node_log(health, NODE_LOG_WARN,
-                 "the state would outgrow the disks of most voters, so its quota is lowered from %s to %s; free some "
-                 "space or delete data, and the quota returns automatically",
-                 text_about_bytes(totals->quota_bytes).text, text_about_bytes(bytes).text);
+                 "the state would outgrow the disks of most voters, so its quota is lowered from %s to %s; %s",
+                 text_about_bytes(totals->quota_bytes).text, text_about_bytes(bytes).text, quota_advice(health));
     else
         node_log(health, NODE_LOG_INFO, "the disks have more space, so the state's quota is raised to %s",
                  text_about_bytes(bytes).text);
@@ -216,8 +277,8 @@ void node_quota_warn(const struct health *health, const struct application_total
 
     uint64_t sustained_bytes = budget_quota_bytes(quota_disk_bytes(health, health->host.data.size_bytes));
     const struct quota_lowering *lowering = &health->quota->lowering;
-    if (lowering->to_bytes != 0 && ret->raft.role == RAFT_LEADER)
-        node_warn_advising(ret, PROBLEM_DISK_LOW, "free some space or delete data, and the quota returns automatically",
+    if (lowering->to_bytes != 0 && lowering->to_bytes == totals->quota_bytes && ret->raft.role == RAFT_LEADER)
+        node_warn_advising(ret, PROBLEM_DISK_LOW, quota_advice(health),
                            "most voters lack disk space, so the quota is lowered from %s to %s",
                            text_about_bytes(lowering->from_bytes).text, text_about_bytes(lowering->to_bytes).text);
     else if (totals->quota_bytes == 0)

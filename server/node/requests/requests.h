@@ -123,6 +123,14 @@ int node_configuration_prepare(struct requests *requests, struct configuration *
  * ENOMEM, or EUNAVAILABLE while leadership is handed over. */
 int node_propose_configuration(struct requests *requests, const struct configuration *configuration);
 
+/* A leader's newest command that sets the state's quota. Until there is one, the term's first entry stands for the
+ * commands of earlier leaders. */
+struct quota_command {
+    raft_index index;        /* of its entry; UINT64_MAX = the term has no entry yet */
+    uint64_t operator_bytes; /* the quota, if an operator has sent the command; otherwise 0 */
+};
+struct quota_command node_proposals_quota_command(const struct requests *requests);
+
 /* As the leader, append an ENTRY_SNAPSHOT or an ENTRY_REPLY_RESET as soon as there is space. */
 void node_propose_marker(struct requests *requests, enum entry_type type);
 /* Append the log entry that names a silent member (X5). Returns false if that is not possible in this iteration. */

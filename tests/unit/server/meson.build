@@ -76,7 +76,7 @@ foreach layer, names : {
     'unknown_outcomes',
   ],
   'membership': ['addresses', 'bootstrap', 'copies', 'members', 'moves', 'repair'],
-  'health': ['cluster', 'log_lines', 'measures', 'problems', 'profile'],
+  'health': ['cluster', 'log_lines', 'measures', 'problems', 'profile', 'quota'],
 }
   foreach name : names
     node_tests += {layer + '_' + name: 'node' / layer / 'test_' + name + '.c'}
@@ -92,6 +92,7 @@ slow_node_tests = [
   'apply_versions',
   'health_cluster',
   'health_problems',
+  'health_quota',
   'membership_bootstrap',
   'membership_members',
   'membership_moves',

@@ -127,6 +127,8 @@ TEST(sixteen_members_and_the_newest_removed_names_fit)
 {
     struct configuration c = with_skipped(SKIPPED_KEPT), back;
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
+    c.format_level = FORMAT_LEVEL;
+    c.quota = (struct quota_record){3, 2, 1};
     c.member_count = RAFT_MEMBERS_MAX;
     for (uint32_t i = 0; i < RAFT_MEMBERS_MAX; i++) member_set(&c, i, i + 1, CONFIGURATION_VOTER);
     for (unsigned k = 0; k <= CONFIGURATION_REMOVED_MAX + 1; k++) { /* I4: the last round admits x5 again */
@@ -213,6 +215,27 @@ static void reseal(uint8_t *bytes, uint32_t count)
     memcpy(bytes + 4, &crc, sizeof crc);
 }
 
+TEST(quota_record_needs_level_600_and_quotas_up_to_the_wanted_one)
+{
+    static const struct quota_record wrong[] = {{0, 1, 1}, {9, 0, 1}, {9, 1, 0}, {9, 10, 1}, {9, 1, 10}, {0, 0, 0}};
+    struct configuration c = three(1), back;
+    uint8_t bytes[CONFIGURATION_BYTES_MAX];
+    c.quota = (struct quota_record){9, 8, 7};
+    c.format_level = 500;
+    ck_assert(!configuration_valid(&c));
+
+    c.format_level = 600;
+    const uint32_t count = configuration_write(&c, bytes);
+    ck_assert_int_eq(configuration_read(bytes, count, &back), 0);
+    ck_assert_mem_eq(&back.quota, &c.quota, sizeof c.quota);
+
+    for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
+        memcpy(bytes + count - sizeof wrong[i], &wrong[i], sizeof wrong[i]);
+        reseal(bytes, count);
+        ck_assert_int_eq(configuration_read(bytes, count, &back), LOCKSTEP_ECORRUPT);
+    }
+}
+
 TEST(right_checksum_over_wrong_fields_is_refused)
 {
     struct configuration c = three(1), back;
@@ -224,7 +247,8 @@ TEST(right_checksum_over_wrong_fields_is_refused)
         int rc;
     } cases[] = {
         {8, FORMAT_LEVEL_FIRST - 1, LOCKSTEP_EVERSION},
-        {8, CONFIGURATION_VERSION + 1, LOCKSTEP_EVERSION},
+        {8, FORMAT_LEVEL_FIRST + 1, LOCKSTEP_ECORRUPT},
+        {9, CONFIGURATION_VERSION / 256 + 1, LOCKSTEP_EVERSION},
         {28, 4, LOCKSTEP_ECORRUPT},
         {28, 255, LOCKSTEP_ECORRUPT},
         {56, 1, LOCKSTEP_ECORRUPT},

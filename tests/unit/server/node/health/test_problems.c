@@ -454,7 +454,8 @@ static struct application *figures_begin(void)
                                               .type_count = 1,
                                               .queue_count = 2},
                                    .queues = {{.name = "mails"}, {.name = "payments"}},
-                                   .types = {{.name = "order"}}};
+                                   .types = {{.name = "order"}},
+                                   .index = status_of(cluster, leader).raft.commit};
     return &figures;
 }
 
@@ -908,9 +909,11 @@ TEST(timers_are_stopped_at_what_the_disks_hold_and_the_next_leader_knows_the_quo
     cluster_run(cluster, 2 * SECOND);
     cluster_kill(cluster, leader);
     cluster_run(cluster, 5 * SECOND);
-
-    expect_words(warnings_of(leader_of(cluster)), "the quota is lowered from 100 MiB to 60 MiB");
     start_node(leader);
+    cluster_run(cluster, SECOND);
+
+    figures_publish();
+    expect_words(warnings_of(leader_of(cluster)), "the quota is lowered from 100 MiB to 60 MiB");
 }
 
 TEST(growth_lowers_the_quota_before_a_snapshot_shows_it) /* J11 */
@@ -927,19 +930,20 @@ TEST(growth_lowers_the_quota_before_a_snapshot_shows_it) /* J11 */
     expect_words(warnings_of(leader), "the quota is lowered from 100 MiB to 80 MiB");
 }
 
-TEST(a_lowering_that_is_not_applied_is_logged_once) /* J11 */
+TEST(a_lowering_that_is_not_applied_is_proposed_and_logged_once) /* J11 */
 {
     begin();
     const uint64_t size_bytes = (400 << 20) + cluster_node(cluster, leader)->options.journal_bytes;
     for (unsigned i = 0; i < 3; i++)
         set_host(i, (struct node_host){.data = {.free_bytes = 400 << 20, .size_bytes = size_bytes}});
-    for (int second = 0; second < 5; second++) state_of_mib(64);
+    cluster_run(cluster, 2 * SECOND);
+    state_of_mib(64);
 
     const uint64_t warnings = cluster_warning_count(cluster, leader);
     const raft_index commit = status_of(cluster, leader).raft.commit;
-    for (int second = 0; second < 5; second++) state_of_mib(64);
+    for (int second = 0; second < 5; second++) figures_publish();
 
-    ck_assert_uint_gt(status_of(cluster, leader).raft.commit, commit + 2); /* the proposal is repeated */
+    ck_assert_uint_eq(status_of(cluster, leader).raft.commit, commit);
     ck_assert_uint_eq(cluster_warning_count(cluster, leader), warnings);
 }
 
