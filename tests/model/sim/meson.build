@@ -59,20 +59,15 @@ foreach name, seeds : {'backfill': '3', 'locks': '8'}
     timeout: blocked_timeout,
   )
 endforeach
-test(
-  'sim_linearizable',
-  executable('test_sim_linearizable', 'test_linearizable.c', dependencies: [dep_simulator, dep_unit]),
-  suite: 'sim',
-  env: test_env + cpu_limit['60s'],
-  timeout: blocked_timeout,
-)
-test(
-  'sim_transfers',
-  executable('test_sim_transfers', 'test_transfers.c', dependencies: [dep_simulator, dep_unit]),
-  suite: 'sim',
-  env: test_env + cpu_limit['60s'],
-  timeout: blocked_timeout,
-)
+foreach name : ['linearizable', 'transfers']
+  test(
+    'sim_' + name,
+    executable('test_sim_' + name, 'test_' + name + '.c', dependencies: [dep_simulator, dep_unit]),
+    suite: 'sim',
+    env: test_env + cpu_limit['60s'],
+    timeout: blocked_timeout,
+  )
+endforeach
 # The simulator must detect a violation when clocks drift more than leases tolerate.
 test(
   'sim_lease',
