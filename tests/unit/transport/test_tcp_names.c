@@ -15,7 +15,9 @@ static struct ends ends;
 static _Atomic unsigned waiting; /* lookups */
 static sem_t answer;
 
+/* NOLINTNEXTLINE(bugprone-reserved-identifier): the linker chooses this name */
 int __real_getaddrinfo(const char *host, const char *port, const struct addrinfo *hints, struct addrinfo **ret);
+/* NOLINTNEXTLINE(bugprone-reserved-identifier): the linker chooses this name */
 int __wrap_getaddrinfo(const char *host, const char *port, const struct addrinfo *hints, struct addrinfo **ret);
 
 int __wrap_getaddrinfo(const char *host, const char *port, const struct addrinfo *hints, struct addrinfo **ret)
