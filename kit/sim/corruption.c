@@ -136,9 +136,11 @@ static bool corruption_change_bytes(struct world *world, struct member *m)
     size_t all = 0;
     uint8_t *at = corruption_target_bytes(world, &all) + corruption->offset;
     memcpy(corruption->was, at, corruption->count);
-    for (uint32_t k = 0; k < corruption->count; k++)
-        at[k] ^= corruption->count == 1 ? (uint8_t)(1u << random_below(&world->random, 8))
-                                        : (uint8_t)random_below(&world->random, 256);
+    for (uint32_t k = 0; k < corruption->count; k++) {
+        const uint64_t mask =
+            corruption->count == 1 ? 1u << random_below(&world->random, 8) : random_below(&world->random, 256);
+        at[k] = (uint8_t)(at[k] ^ mask);
+    }
     memcpy(corruption->is, at, corruption->count);
 
     trace_event(&world->trace, world->now_ns, m->i, TRACE_CORRUPTION, corruption->where, corruption->number,
