@@ -138,8 +138,11 @@ static int addresses_write(struct replication *replication)
 /* The record must not outlive its reason, or a later move could make it valid again. */
 static int addresses_remove(struct replication *replication)
 {
-    const bool may_be_truncated = node_configuration_latest(replication) != node_configuration_committed(replication);
-    if (replication->peers->stored.place.cluster_id == 0 || may_be_truncated) return 0;
+    if (replication->peers->stored.place.cluster_id == 0) return 0;
+
+    /* A truncation or a crash could still take away the entry that has made the record unnecessary. */
+    const raft_index index = node_configuration_latest(replication)->index;
+    if (index > raft_commit_index(replication->raft) || index > raft_durable_index(replication->raft)) return 0;
 
     int rc = address_file_remove(replication->options.disk, replication->options.data_directory);
     if (rc == 0) replication->peers->stored = (struct address_record){0};
