@@ -120,17 +120,15 @@ def listed():
 def promised():
     """The lines of the list and of the last release, and the part of the changelog that is newer than that release.
 
-    A source archive has no history.
+    A source archive has no history, and a shallow clone may lack the release.
     """
     lines, changes = listed(), (TREE / "CHANGELOG.md").read_text()
     for release in json.loads((HERE / "releases.json").read_text())[-1:]:
         changes = changes.partition(f"\n## {release['version']} ")[0]
-        if (TREE / ".git").exists():
-            lines.update(
-                output(
-                    "git", "-c", f"safe.directory={TREE}", "-C", TREE, "grep", "-h", "", release["commit"], "--", LIST
-                ).splitlines()
-            )
+        git = ["git", "-c", f"safe.directory={TREE}", "-C", TREE]
+        has_commit = [*git, "cat-file", "-e", release["commit"]]
+        if (TREE / ".git").exists() and subprocess.run(has_commit, capture_output=True, check=False).returncode == 0:
+            lines.update(output(*git, "grep", "-h", "", release["commit"], "--", LIST).splitlines())
     return lines, changes
 
 
