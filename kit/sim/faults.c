@@ -320,6 +320,7 @@ static void fault_inject(struct world *world, enum plan_fault kind)
         if (runs && !world_paused(m)) fault_transfer_leadership(world, m);
         break;
     case FAULT_MEMBERS: members_operate(world); break;
+    case FAULT_MOVE: moves_begin(world, m); break;
     case FAULT_CORRUPTION: corruption_inject(world, m, until_ns); break;
     case FAULT_LOCAL:
         if (i == other) break;

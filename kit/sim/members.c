@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* members.c - an operator that adds, promotes, moves, removes and replaces members at any time, sometimes because a
+/* members.c - an operator that adds, promotes, removes and replaces members at any time, sometimes because a
  * directory is gone permanently.
  * The operator stays within Raft's limits. In any configuration in use, at most one voter has lost its directory. No
  * other member is taken away until that voter is replaced. A leader rejects a change that loses the quorum, but cannot
@@ -90,9 +90,7 @@ void members_operate(struct world *world)
         world->lost = m->id;
         world->lost_i = i;
         members_wipe_node(world, i);
-    } else if (random_chance(&world->random, 1, 3)) {
-        moves_begin(world, m);
-    } else if (world->lost == 0) {
+    } else if (!random_chance(&world->random, 1, 3) && world->lost == 0) {
         members_request_change(world, NODE_CHANGE_REMOVE, &listed);
     }
 }

@@ -10,7 +10,8 @@
 #include "kit/sim/world.h"
 #include "server/node/layers.h"
 
-#define MOVES_LOOK_NS (500 * SIM_MS)
+#define MOVES_LOOK_NS    (500 * SIM_MS)
+#define MOVES_MISTAKE_NS (6 * SIM_S)
 /* How long the cluster may be without a leader before the operator updates the files, and before a move is confirmed. */
 #define MOVES_RELOAD_AFTER_NS  (2 * SIM_S)
 #define MOVES_CONFIRM_AFTER_NS (6 * SIM_S)
@@ -49,32 +50,22 @@ static void moves_reload_file(struct member *m)
     sim_host_wake(&m->host, NODE_LOOP);
 }
 
-void moves_begin(struct world *world, struct member *m)
+/* The operator asks for wrong addresses for a while. The leader accepts a wrong peer address only for a member that is
+ * away. The others then find the member through their files, and send it the entry of its own move. */
+static void moves_make_mistake(struct world *world, struct member *m, struct sim_ports ports)
 {
-    /* A replacement shares its name with the old member, so `member move` cannot name it. */
-    if (world->lost != 0 && world->lost_i == m->i) return;
+    m->wrong_ports = ports;
+    m->wrong_until_ns = world->now_ns + MOVES_MISTAKE_NS;
+    moves_update_files(world);
 
-    struct sim_ports ports = m->ports;
-    if (random_chance(&world->random, 1, 2)) ports.client = (unsigned)random_below(&world->random, MOVES_PORTS);
-    if (random_chance(&world->random, 2, 3)) ports.peer = (unsigned)random_below(&world->random, MOVES_PORTS);
+    if (m->host.node != NULL && ports.peer != m->ports.peer)
+        world_crash(world, m->i, false, world->now_ns + random_between(&world->random, SIM_S, MOVES_MISTAKE_NS / 2));
+}
 
-    if (world->moves.due_ns == SIM_NEVER) world->moves.led_ns = world->now_ns;
-    world->moves.due_ns = world->now_ns + random_between(&world->random, 1, 2 * SIM_S);
-    m->stays_unlogged = false;
-
-    /* The leader accepts a wrong peer address only for a member that is away, so usually stop the member first. */
-    const bool is_mistake = random_chance(&world->random, 1, 4);
-    if (m->host.node != NULL && (!is_mistake || ports.peer != m->ports.peer))
+static void moves_change_ports(struct world *world, struct member *m, struct sim_ports ports)
+{
+    if (m->host.node != NULL)
         world_crash(world, m->i, false, world->now_ns + random_between(&world->random, SIM_MS, 3 * SIM_S));
-
-    if (is_mistake) {
-        struct node_member_options wrong;
-        moves_describe_at(m->i, ports, &wrong);
-        members_request_change(world, NODE_CHANGE_MOVE, &wrong);
-        world->moves.due_ns += 3 * SIM_S;
-        return;
-    }
-
     m->ports = ports;
     world->counts[COUNT_MOVES]++;
 
@@ -88,6 +79,36 @@ void moves_begin(struct world *world, struct member *m)
     if (m->stays_unlogged) moves_update_files(world);
 }
 
+void moves_begin(struct world *world, struct member *m)
+{
+    if (checks_role(world, m->i) == 0 || world->survivor.m != NULL) return;
+
+    /* A replacement shares its name with the old member, so `member move` cannot name it. */
+    if (world->lost != 0 && world->lost_i == m->i) return;
+
+    struct sim_ports ports = m->ports;
+    if (random_chance(&world->random, 1, 2)) ports.client = (unsigned)random_below(&world->random, MOVES_PORTS);
+    if (random_chance(&world->random, 3, 4)) ports.peer = (unsigned)random_below(&world->random, MOVES_PORTS);
+
+    if (world->moves.due_ns == SIM_NEVER) world->moves.due_ns = world->moves.led_ns = world->now_ns;
+    m->stays_unlogged = false;
+    m->wrong_until_ns = 0;
+
+    if (random_chance(&world->random, 1, 3))
+        moves_make_mistake(world, m, ports);
+    else
+        moves_change_ports(world, m, ports);
+}
+
+void moves_in_calm(struct world *world)
+{
+    moves_update_files(world);
+    world_run_until(world, world->now_ns + 2 * MOVES_LOOK_NS);
+
+    moves_begin(world, &world->members[random_below(&world->random, world->plan.nodes)]);
+    world_run_until(world, world->now_ns + MOVES_MISTAKE_NS + 2 * MOVES_LOOK_NS);
+}
+
 /* The confirmation is given to the running process, so the node's next start does not have it. */
 static void moves_confirm(struct member *m)
 {
@@ -98,18 +119,19 @@ static void moves_confirm(struct member *m)
     sim_host_wake(&m->host, NODE_LOOP);
 }
 
-/* Run `member move` for the first member whose addresses in the leader's log are not those in the file. */
+/* Run `member move` for the first member whose addresses in the leader's log are not those that the operator
+ * wants. */
 static void moves_correct_log(struct world *world, const struct member *leader)
 {
     const struct configuration *logged = &node_configuration_latest(&leader->host.node->replication)->configuration;
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
         const struct configuration_member *member = configuration_find(logged, m->id);
-        struct node_member_options file;
-        moves_describe(m, &file);
+        struct node_member_options wanted;
+        moves_describe_at(m->i, world->now_ns < m->wrong_until_ns ? m->wrong_ports : m->ports, &wanted);
         if (member == NULL || m->stays_unlogged) continue;
-        if (strcmp(member->client, file.client) == 0 && strcmp(member->peer, file.peer) == 0) continue;
+        if (strcmp(member->client, wanted.client) == 0 && strcmp(member->peer, wanted.peer) == 0) continue;
 
-        members_request_change(world, NODE_CHANGE_MOVE, &file);
+        members_request_change(world, NODE_CHANGE_MOVE, &wanted);
         return;
     }
 }

@@ -17,35 +17,21 @@ static const struct {
     uint32_t in_of_100; /* percentage of seeds with this fault */
     uint32_t mean_ms_min, mean_ms_max;
 } faults[FAULTS] = {
-    [FAULT_POWER_CUT] = {"power", 60, 800, 10000},
-    [FAULT_KILL] = {"kill", 50, 800, 10000},
-    [FAULT_ALL_DOWN] = {"all", 20, 5000, 30000},
-    [FAULT_STOP] = {"stop", 20, 2000, 20000},
-    [FAULT_FLUSH] = {"flush", 20, 2000, 20000},
-    [FAULT_FULL] = {"full", 20, 2000, 20000},
-    [FAULT_ISOLATE] = {"isolate", 50, 1000, 10000},
-    [FAULT_SPLIT] = {"split", 30, 2000, 10000},
-    [FAULT_LINK] = {"link", 50, 300, 5000},
-    [FAULT_HANG_UP] = {"hang-up", 30, 200, 5000},
-    [FAULT_PAUSE] = {"pause", 40, 1000, 10000},
-    [FAULT_SLOW_DISK] = {"disk", 40, 300, 5000},
-    [FAULT_SLOW_THREAD] = {"thread", 40, 300, 5000},
-    [FAULT_WALL_CLOCK] = {"clock", 30, 1000, 10000},
-    [FAULT_TRANSFER] = {"transfer", 40, 500, 8000},
-    [FAULT_MEMBERS] = {"members", 40, 300, 6000},
-    [FAULT_CORRUPTION] = {"rot", 25, 500, 8000},
-    [FAULT_LOCAL] = {"local", 50, 200, 5000},
-    [FAULT_AWAY] = {"away", 40, 1000, 10000},
-    [FAULT_MAJORITY] = {"majority", 25, 3000, 20000},
-    [FAULT_ITERATION] = {"iteration", 40, 300, 5000},
-    [FAULT_ASLEEP] = {"asleep", 15, 4000, 20000},
-    [FAULT_STALE_COPY] = {"earlier", 40, 300, 3000},
-    [FAULT_ALL_FULL] = {"all-full", 15, 4000, 20000},
-    [FAULT_CALL] = {"call", 60, 500, 8000},
-    [FAULT_COMMAND] = {"command", 60, 1000, 15000},
-    [FAULT_CHILDREN] = {"children", 40, 500, 10000},
-    [FAULT_VERSION_FILE] = {"file", 30, 1000, 10000},
-    [FAULT_DIVERGENCE] = {"divergence", 25, 2000, 15000},
+    [FAULT_POWER_CUT] = {"power", 60, 800, 10000},    [FAULT_KILL] = {"kill", 50, 800, 10000},
+    [FAULT_ALL_DOWN] = {"all", 20, 5000, 30000},      [FAULT_STOP] = {"stop", 20, 2000, 20000},
+    [FAULT_FLUSH] = {"flush", 20, 2000, 20000},       [FAULT_FULL] = {"full", 20, 2000, 20000},
+    [FAULT_ISOLATE] = {"isolate", 50, 1000, 10000},   [FAULT_SPLIT] = {"split", 30, 2000, 10000},
+    [FAULT_LINK] = {"link", 50, 300, 5000},           [FAULT_HANG_UP] = {"hang-up", 30, 200, 5000},
+    [FAULT_PAUSE] = {"pause", 40, 1000, 10000},       [FAULT_SLOW_DISK] = {"disk", 40, 300, 5000},
+    [FAULT_SLOW_THREAD] = {"thread", 40, 300, 5000},  [FAULT_WALL_CLOCK] = {"clock", 30, 1000, 10000},
+    [FAULT_TRANSFER] = {"transfer", 40, 500, 8000},   [FAULT_MEMBERS] = {"members", 40, 300, 6000},
+    [FAULT_CORRUPTION] = {"rot", 25, 500, 8000},      [FAULT_LOCAL] = {"local", 50, 200, 5000},
+    [FAULT_AWAY] = {"away", 40, 1000, 10000},         [FAULT_MAJORITY] = {"majority", 25, 3000, 20000},
+    [FAULT_ITERATION] = {"iteration", 40, 300, 5000}, [FAULT_ASLEEP] = {"asleep", 15, 4000, 20000},
+    [FAULT_STALE_COPY] = {"earlier", 40, 300, 3000},  [FAULT_ALL_FULL] = {"all-full", 15, 4000, 20000},
+    [FAULT_MOVE] = {"move", 30, 500, 5000},           [FAULT_CALL] = {"call", 60, 500, 8000},
+    [FAULT_COMMAND] = {"command", 60, 1000, 15000},   [FAULT_CHILDREN] = {"children", 40, 500, 10000},
+    [FAULT_VERSION_FILE] = {"file", 30, 1000, 10000}, [FAULT_DIVERGENCE] = {"divergence", 25, 2000, 15000},
     [FAULT_UPGRADE] = {"upgrade", 70, 500, 8000},
 };
 
@@ -447,6 +433,9 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
 
     random_seed(&r, seed ^ UINT64_C(0x636c6f6e65));
     if (random_chance(&r, 1, 2)) plan->clone_ns = SIM_S + random_between(&r, 1, plan->safety_ns);
+
+    random_seed(&r, seed ^ UINT64_C(0x6d6f7665));
+    if (!plan->laps) plan_fault(plan, &r, FAULT_MOVE);
 
     random_seed(&r, seed ^ UINT64_C(0x726561646572));
     plan->reader_ns_max = plan_log_uniform(&r, SIM_MS, 100 * SIM_MS);

@@ -46,6 +46,7 @@ enum plan_fault {
     FAULT_ASLEEP,       /* all processes are paused, for longer than a session lives */
     FAULT_STALE_COPY,   /* a member's directory, or a file of it, is put back as it was earlier */
     FAULT_ALL_FULL,     /* the disks of all nodes are full, for longer than a session lives */
+    FAULT_MOVE,         /* an operator changes a member's addresses */
     FAULT_CALL,         /* one kind of call into the state machine fails, once or for a while */
     FAULT_COMMAND,      /* the state machine fails at the next new command */
     FAULT_CHILDREN,     /* the state machine's processes are killed, on one host or on all */

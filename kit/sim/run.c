@@ -4,6 +4,7 @@
  *   safety     the planned faults happen; every rule must hold, but no progress is required
  *   liveness   the faults stop for a majority, which must take and apply new commands within a bound
  *   end        the faults stop for all nodes, which must catch up and see no problem
+ *   move       in the seeds that change addresses, one more member moves
  *   lag        in a quarter of the seeds, a follower's machine is slow
  *   release    in some of the seeds that trouble the state machine, the operator rolls back a bad release under load
  *   promise    in a fifth of the seeds, voters are taken away to test may_fail; then the histories are judged
@@ -187,6 +188,14 @@ static void run_until_progress(struct world *world, const char *whose)
     if (timers_wait(world))
         world_violated(world, "L8: a timer of %s is still due after %llu s", whose,
                        (unsigned long long)(run_progress_bound_ns(world) / SIM_S));
+}
+
+static void run_move(struct world *world)
+{
+    run_enter_phase(world, "move", 22);
+    moves_in_calm(world);
+    run_until_progress(world, "the nodes");
+    (void)health_settle(world, true, run_progress_bound_ns(world));
 }
 
 /* Slow down one follower's state machine, and check that the cluster notices. The phase is skipped if the call
@@ -404,6 +413,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     (void)health_settle(world, true, run_progress_bound_ns(world));
 
     /* The optional phases. Each starts and ends with a healthy cluster. */
+    if (plan->fault_ns[FAULT_MOVE] != 0) run_move(world);
     if (random_chance(&world->random, 1, 4) && run_has_stable_members(world)) run_lag(world);
 
     /* No upgrade can succeed if every copy of a file is lost, or if the replicas differ. */

@@ -132,7 +132,9 @@ struct member {
     uint64_t trust_look_ns; /* when the operator next looks for the problem peer_unknown */
     bool was_member;        /* the node has been a member with this directory */
 
-    struct sim_ports ports; /* in the configuration file */
+    struct sim_ports ports;       /* in the configuration file */
+    struct sim_ports wrong_ports; /* that the operator gives to `member move` by mistake, until wrong_until_ns */
+    uint64_t wrong_until_ns;
     bool stays_unlogged;    /* the operator runs no `member move` for these ports */
     bool file_has_changed;  /* since the running node has read it */
     struct sim_place place; /* after the node's last iteration */
@@ -599,6 +601,8 @@ void members_changed(struct member *m, const struct node_change_result *result);
 /* moves.c */
 void moves_describe(const struct member *m, struct node_member_options *ret); /* as the configuration file does */
 void moves_begin(struct world *world, struct member *m);
+/* Move one member of a cluster without faults, where no restart of another node can hide a member that is lost. */
+void moves_in_calm(struct world *world);
 void moves_work(struct world *world);
 void moves_check(struct member *m); /* after each iteration */
 
