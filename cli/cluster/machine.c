@@ -317,8 +317,15 @@ static int action_find_version(struct action *a, const char *prefix)
                     "%.64s is not a file, and %s has no such version", prefix, a->node->node);
 }
 
-/* Report how the upgrade treats the map before anything changes. A new version string without convert() may be
- * a mistake that corrupts data, so an interactive user must confirm. Scripts are never prompted. */
+/* Whether the leader may run lockstep 0.5, which accepts a version without convert() silently. */
+static bool members_include_level_500(const Lockstep__V1__DescribeMachineResponse *node)
+{
+    for (size_t i = 0; i < node->n_members; i++)
+        if (node->members[i]->heard && node->members[i]->format_level <= 500) return true;
+    return false;
+}
+
+/* Report how the upgrade treats the map before anything changes. The leader's plan reports a missing convert(). */
 static int action_announce_map(struct action *a)
 {
     const char *old = a->node->active->version, *new = a->plugin.version;
@@ -336,8 +343,10 @@ static int action_announce_map(struct action *a)
         fprintf(stderr, "note: convert() of version %s gets the map of version %s\n", new, old);
     } else {
         a->map = "no_convert";
+        if (!members_include_level_500(a->node)) return EXIT_OK;
+
         fprintf(stderr, "warning: version %s has no convert(), so it takes the map of version %s as it is\n", new, old);
-        return action_confirm_on_terminal(a);
+        return cli_confirm(a->cli, CONFIRM, a->node->cluster);
     }
     return EXIT_OK;
 }
@@ -715,7 +724,9 @@ const struct command command_machine_upgrade = {
                "The dry run applies no commands. To see which replies would change, first run 'lockstep machine "
                "replay --machine FILE.so'.\n"
                "You must confirm the upgrade if the dry run shows that rows or keys of a managed state disappear, that "
-               "the plugin lacks SQL migrations that have run, or that commands would wait for more than 2 s. If the "
+               "the version text changes but the plugin has no convert(), that a plain state has a different hash() "
+               "under the same version text, that the plugin lacks SQL migrations that have run, or that commands "
+               "would wait for more than 2 s. If the "
                "new version migrates rows in the background, the command shows the progress of these backfills "
                "until they are complete. It exits with status 6 if one stops.\n"
                "To roll back, pass the older plugin, or its SHA-256 from 'lockstep machine versions'. This works "
@@ -727,7 +738,7 @@ const struct command command_machine_upgrade = {
                "'lockstep machine store' on each host first.\n"
                "Diagnostics from 'lockstep machine check' are printed as warnings and do not stop the upgrade. For "
                "a managed state machine, the output also reports whether convert() runs; with -o json, \"map\" is "
-               "converted, same_version or no_convert. On a terminal, you must confirm no_convert.\n"
+               "converted, same_version or no_convert.\n"
                "With shards, every shard completes its dry run before the shards switch one at a time. If the "
                "command is interrupted, run it again.\n" DETAILS_LEADER,
     .talks = true,

@@ -124,6 +124,7 @@ enum runner_flag {
     RUNNER_COUNTED = 1 << 13,       /* channel.row_counts is complete */
     RUNNER_TAKES_TICKS = 1 << 14,   /* the state machine has due_ns() */
     RUNNER_LACKS_CONVERT = 1 << 15, /* the state machine is managed, and takes any map as it is */
+    RUNNER_HASH_CHANGED = 1 << 16,  /* in a dry run: a plain state of the same version text has another hash() now */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */

@@ -856,6 +856,14 @@ int runner_snapshot_peek_map(const uint8_t *bytes, size_t count, bool *ret_flush
     return 0;
 }
 
+/* Whether the operator must hear of a different hash. A plain state machine that keeps its version text claims to keep
+ * the format of its snapshots, and only the hash can refute that. */
+static bool runner_examines_hash(const struct runner *runner)
+{
+    return runner->setup.is_examined && runner->runtime->kind == RUNTIME_NONE &&
+           strcmp(runner->setup.written_by, runner->table.version) == 0;
+}
+
 /* Restore all sections. *ret_why always describes the stage in progress, and so explains any error.
  *
  * The configuration must come before the sessions, because applying a configuration with a new cluster id ends all
@@ -899,11 +907,18 @@ static int read_state(struct runner *runner, struct source *source, const char *
     if (!section_open(source, SECTION_END)) return source->error;
     if (source->left != 0 || source_refill(source)) return LOCKSTEP_ECORRUPT;
 
-    /* Another version may hash the same state differently, so the hashes are not compared after a conversion (N4). */
     *ret_why = "the restored state has a different hash() than the state that was written";
-    bool comparable = runner->table.hash != NULL && (head.flags & FLAG_HASH) != 0 && !runner->setup.converts;
-    if (comparable) runner->board->flags |= RUNNER_HASH_COMPARED;
-    return comparable && !hashes_equal(runner_state_hash(runner), head.state_hash) ? LOCKSTEP_ECORRUPT : 0;
+    if (runner->table.hash == NULL || (head.flags & FLAG_HASH) == 0) return 0;
+
+    /* Another version may hash the same state differently, so a different hash is no fault after a conversion (N4). */
+    if (runner->setup.converts) {
+        if (runner_examines_hash(runner) && !hashes_equal(runner_state_hash(runner), head.state_hash))
+            runner->board->flags |= RUNNER_HASH_CHANGED;
+        return 0;
+    }
+
+    runner->board->flags |= RUNNER_HASH_COMPARED;
+    return hashes_equal(runner_state_hash(runner), head.state_hash) ? 0 : LOCKSTEP_ECORRUPT;
 }
 
 void runner_restore(struct runner *runner)

@@ -612,7 +612,7 @@ class Halted(Upgrade):
         plugin = self.build(self.old, "forgetful.c", "#define FORGETFUL\n" + source)
         self.assertIn("add --force", self.ask("machine", "upgrade", plugin, code=5))
 
-        self.ask("machine", "upgrade", plugin, "--force")
+        self.ask("machine", "upgrade", plugin, "--force", "--confirm", self.node.cluster.name)
         self.node.cluster.ready()
 
     def test_the_dry_run_warns_if_it_cannot_replay_the_log(self):

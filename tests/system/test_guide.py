@@ -96,11 +96,12 @@ class GettingStarted(GuideCase):
         del self.environment["LOCKSTEP_RAFT_ELECTION_TIMEOUT"]  # a restarted cluster would first wait that long
         self.follow([local])
         until(
-            lambda: re.search(r"(?s)machine seats 2.*(up to date +same.*){5}", self.status()),
+            lambda: re.search(r"(?s)machine seats 1.*(up to date +same.*){5}", self.status()),
             settings.timeout(60),
             self.status,
             pause=0.5,
         )
+        self.follow(upgrade[-1:])  # only the new version has the query
         self.stop_local()
 
 

@@ -725,6 +725,26 @@ class Versions(BankCase):
         self.assertEqual(versions["stored"], sorted(versions["stored"]))
         self.assertRegex(self.lockstep("machine", "versions"), f"active .*{sha256(self.first)[:12]}")
 
+    def test_a_plain_state_with_another_hash_under_the_same_version_text_needs_confirmation(self):
+        def variant(name, old, new):
+            source = pathlib.Path(self.directory, f"{name}.c")
+            source.write_text(FAULTY.read_text().replace(old, new))
+            return build(source, f"{self.directory}/{name}.so")
+
+        self.nodes = self.cluster(nodes=1, machine=str(build(FAULTY, f"{self.directory}/faulty.so")))
+        self.nodes.start_steady().write(b"one")
+        self.lockstep("machine", "upgrade", variant("fixed", "old bug", "no bug"))
+
+        narrower = variant(
+            "narrower", "uint64_t count, ballast_bytes;", "uint32_t flags, count; uint64_t ballast_bytes;"
+        )
+        self.assertIn("a different hash() after restore()", self.lockstep("machine", "upgrade", narrower, code=5))
+
+        rehashed = ("{faulty->head.count,", "{~faulty->head.count,")
+        self.lockstep("machine", "upgrade", variant("rehashed", *rehashed), "--confirm", self.nodes.name)
+        self.lockstep("machine", "upgrade", build(FAULTY, f"{self.directory}/second.so", '-DVERSION="2"'))
+        self.assertEqual(self.nodes.leader().read(b"count").reply, b"1")
+
     def test_without_certificates_a_file_comes_only_from_a_directory_of_the_same_user(self):  # U8
         self.nodes = self.cluster(nodes=2, machine=str(self.first))
         leader = self.nodes.start_steady()

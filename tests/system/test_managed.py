@@ -12,7 +12,7 @@ import subprocess
 
 from harness import process, settings
 from harness.case import main, say
-from test_machine import MachineCase, build, metric, metric_lines, without_retries
+from test_machine import MachineCase, build, metric, metric_lines, sha256, without_retries
 
 OVER_QUOTA = 1007
 
@@ -236,24 +236,32 @@ class Mistakes(ManagedCase):
             r"no timer fired.*\nwarning: on_answer\(\) never ran",
         )
 
-    def test_another_version_text_without_convert_is_asked_about_only_at_a_terminal(self):
+    def test_another_version_text_without_convert_needs_confirmation_however_it_is_named(self):
         self.start_careless()
-        second = self.careless("second", '-DVERSION="2"')
+        first, second = pathlib.Path(self.directory, "careless.so"), self.careless("second", '-DVERSION="2"')
+        confirm = ("--confirm", self.nodes.name)
+        self.assertIn("version 2 has no convert()", self.lockstep("machine", "upgrade", second, code=5))
+        self.assertEqual(self.json("machine", "upgrade", second, *confirm)["map"], "no_convert")
+
+        for words in ([first], [sha256(first)[:12]], ["--configured"], [first, "--force"]):
+            refusal = self.lockstep("machine", "upgrade", *words, code=5)
+            self.assertIn("version 1 has no convert(), so it takes the map of version 2 as it is", refusal)
+        self.assertEqual(self.json("machine", "versions")["active"]["version"], "2")
+
         ours, theirs = os.openpty()
         self.addCleanup(os.close, ours)
         self.addCleanup(os.close, theirs)
-        os.write(ours, b"no\n")
+        os.write(ours, f"{self.nodes.name}\n".encode())
         asked = subprocess.run(
-            self.command("machine", "upgrade", second),
+            self.command("machine", "upgrade", first),
             stdin=theirs,
-            stdout=theirs,
-            stderr=subprocess.PIPE,
+            capture_output=True,
             text=True,
             env=process.clean_environment(),
             timeout=settings.timeout(60),
         )
-        self.assertRegex(asked.stderr, r"version 2 has no convert\(\).*\n.*nothing was changed")
-        self.assertEqual(self.json("machine", "upgrade", second)["map"], "no_convert")
+        self.assertEqual((asked.returncode, asked.stdout.count("type the cluster's name")), (0, 1), asked)
+        self.assertEqual(self.json("machine", "versions")["active"]["version"], "1")
 
     def test_a_repeated_upgrade_has_no_note_about_convert(self):
         node = self.start_careless()

@@ -132,7 +132,7 @@ class Findings(MachineCase):
         self.lockstep("machine", "upgrade", second)
         self.lockstep("propose", "fill")
         self.assertRegex(self.lockstep("watch", "time", "--from", "1", "--count", "1"), r"at [1-9]\d{18}")
-        self.assertIn("has no convert()", self.lockstep("machine", "upgrade", self.version(1)))
+        self.assertIn("has no convert()", self.lockstep("machine", "upgrade", self.version(1), *confirm))
 
         self.assertRegex(
             self.lockstep("machine", "upgrade", second, code=5),

@@ -186,7 +186,7 @@ class Managed(ReplayCase):
         self.propose("add k 1")
         self.propose("crash k 0", code=5)
         (before,) = self.propose("add k 1")
-        self.lockstep("machine", "upgrade", self.version(2), "--to", self.source)
+        self.lockstep("machine", "upgrade", self.version(2), "--to", self.source, "--confirm", self.nodes.name)
         (after,) = self.propose("add k 1")
         end_backup()
         crash = int(re.search(rf"(\d+)  {TIME}  crash k 0", self.replay("--until", 1, lines=[".log 100"]))[1])

@@ -273,6 +273,34 @@ static void dry_run_note_losses(struct dry_run_details *details, const struct ro
     if (losses[0] != 0) DRY_RUN_NOTE(details->risks, "this upgrade deletes data: %s", losses);
 }
 
+/* The version whose state the candidate would take over. The dry run itself may start from an older snapshot. */
+static const struct machine_version *dry_run_predecessor(const struct apply *apply)
+{
+    const struct machine_halt *halt = &apply->machine->halt;
+    const bool is_halted_at_command = halt->at.index != 0 && halt->fault.call == CALL_APPLY;
+    return is_halted_at_command ? &halt->version : &node_record(apply)->active;
+}
+
+/* Notes the signs that the candidate misreads the state, which it has accepted without an error. */
+static void dry_run_note_misreading(struct apply *apply)
+{
+    struct node_dry_run *t = apply->dry_run;
+    const uint32_t flags = t->candidate->channel.board->flags;
+    const char *old = dry_run_predecessor(apply)->text, *new = t->candidate->version.text;
+
+    if ((flags & RUNNER_LACKS_CONVERT) != 0 && strcmp(old, new) != 0)
+        DRY_RUN_NOTE(t->details.risks,
+                     "version %s has no convert(), so it takes the map of version %s as it is; that is safe only if "
+                     "both store keys and values in the same format",
+                     new, old);
+
+    if ((flags & RUNNER_HASH_CHANGED) != 0)
+        DRY_RUN_NOTE(t->details.risks,
+                     "the version text stays \"%s\", but the state has a different hash() after restore(); that is "
+                     "safe only if you have changed hash(), and not the format of snapshots",
+                     new);
+}
+
 /* Finds out what the conversion has done to the data. Returns false while the rows are being counted. */
 static bool dry_run_has_compared(struct apply *apply)
 {
@@ -297,6 +325,8 @@ static bool dry_run_has_compared(struct apply *apply)
         DRY_RUN_NOTE(details->omissions, "the rows were not compared, because the active version has failed: %s",
                      t->original_why);
     }
+
+    dry_run_note_misreading(apply);
 
     const struct channel_board *board = t->candidate->channel.board;
     const struct dry_run_quote risk = dry_run_quote(board->restore_risk, sizeof board->restore_risk);

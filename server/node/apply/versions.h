@@ -101,7 +101,7 @@ struct dry_run_details {
     /* For the operator. Each text has any number of lines, and each line begins with a line break. */
     bool is_counting, is_going_back;
     bool is_examined;     /* the texts are complete, and pause_ns is known */
-    char risks[1536];     /* how the upgrade endangers data */
+    char risks[2048];     /* how the upgrade endangers data */
     char drawbacks[1024]; /* what else the operator should know beforehand */
     char omissions[512];  /* what could not be examined */
 };
