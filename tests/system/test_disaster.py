@@ -646,6 +646,44 @@ class OffsiteExpiry(Case):
 
         self.assertEqual(self.expire(self.LOCAL, self.OLD_POINTS), {late})
 
+    def test_the_bucket_remembers_the_period_until_a_host_sets_another(self):
+        old = {f"{self.ID}/base-9-2"}
+        for setting, left in (("90d", old), ("", old), ("30d", set())):
+            self.host.write("/etc/lockstep/offsite.env", f"OFFSITE_REMOTE=offsite:demo\nOFFSITE_KEEP={setting}\n")
+            self.host.path("/var/lib/lockstep-offsite/expired").unlink(missing_ok=True)
+
+            self.assertEqual(self.expire(self.LOCAL, old), left | {f"offsite-keep-{setting or '90d'}"})
+
+    def upload_encrypted(self, content):
+        """Copy a backup of one base. Returns the base's file in the bucket."""
+        password = self.host.run("rclone obscure secret").strip()
+        remote = f"type = crypt\nremote = /var/lib/bucket\npassword = {password}\nfilename_encryption = off\n"
+        self.host.write("/etc/lockstep/rclone.conf", f"[offsite]\n{remote}")
+        self.host.write(f"/var/lib/lockstep-backup/{self.ID}/base-20-1", content)
+        self.host.run("systemctl start lockstep-offsite")
+        return self.bucket / self.ID / "base-20-1.bin"
+
+    def test_the_next_copy_completes_an_interrupted_upload(self):
+        content = "x" * 200_000
+        uploaded = self.upload_encrypted(content)
+
+        for size in (0, 20, 1000, 100_000):  # within the header, the first block and a later one
+            os.truncate(uploaded, size)
+            self.host.run("systemctl start lockstep-offsite")
+            cat = f"rclone --config /etc/lockstep/rclone.conf cat offsite:demo/{self.ID}/base-20-1"
+            self.assertTrue(self.host.run(cat) == content, size)
+
+    def test_a_complete_upload_is_never_replaced(self):
+        uploaded = self.upload_encrypted("good")
+        before = uploaded.read_bytes()
+
+        for local, verify in (("go", "true"), ("other and longer", "true"), ("good, then corrupt", "false")):
+            self.host.write(f"/var/lib/lockstep-backup/{self.ID}/base-20-1", local)
+            self.replace_command("lockstep", verify)
+
+            self.assertNotEqual(self.host.try_run("systemctl start lockstep-offsite")[0], 0, local)
+            self.assertEqual(uploaded.read_bytes(), before, local)
+
     def test_a_listing_that_fails_halfway_expires_nothing(self):
         rclone = rclone_directory() / "rclone"
         self.replace_command("rclone", f'case "$*" in *--min-age*) echo points/7-256-5-2; exit 5;; esac; {rclone} "$@"')

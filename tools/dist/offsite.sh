@@ -8,10 +8,11 @@
 # the file `metrics` tells Prometheus when the last successful run began.
 #
 #   OFFSITE_REMOTE   an rclone remote with a path that belongs to this cluster alone, such as offsite:demo
-#   OFFSITE_KEEP     the minimum number of days for which a file stays in the bucket; default: 30d
+#   OFFSITE_KEEP     the minimum number of days for which a file stays in the bucket. The bucket remembers it, so the
+#                    default is the last value that any host has set, or else 30d.
 #
-# The script can be killed at any time. It never overwrites an object, and never deletes one that BACKUP still has.
-# A file expires only if BACKUP has a later base with the same cluster id.
+# The script can be killed at any time. It overwrites only incomplete uploads, and never deletes an object that BACKUP
+# still has. A file expires only if BACKUP has a later base with the same cluster id.
 # Exit status: 2 if a setting is invalid, and otherwise that of the step that failed.
 set -eu
 export LC_ALL=C
@@ -75,11 +76,69 @@ expired() {
         END { if (!needs_points) for (point in points) print point }' "$1" "$2"
 }
 
+# Prints the files that are shorter in the bucket than in BACKUP. To a directory, such as a mounted file server, rclone
+# 1.60 writes in place, so that is what an interrupted upload leaves.
+shorter() {
+    awk -F '\t' '
+        FILENAME == ARGV[1] { bytes[$2] = $1 + 0; next }
+        $2 in bytes && $1 + 0 < bytes[$2] { print $2 }' "$state/local.sizes" "$state/remote.sizes"
+}
+
+# With a wrong password, this host would upload files that no restore can read, so first decrypt one from the bucket.
+# An incomplete upload cannot be decrypted either, and BACKUP may no longer have its file. So try one more file than a
+# copy transfers at a time.
+bucket_check_password() {
+    awk -F '\t' '
+        FILENAME == ARGV[1] { is_shorter[$0] = 1; next }
+        $1 > 0 && $2 ~ /\/(base|log)-/ && !($2 in is_shorter) { print $2 }' "$state/shorter" "$state/remote.sizes" |
+        sed -n "1,$((transfers + 1))p" >"$state/samples"
+    [ -s "$state/samples" ] || return 0
+
+    while read -r file; do
+        if rclone cat --count 1 "$remote/$file" >/dev/null </dev/null; then return 0; fi
+    done <"$state/samples"
+    fail 1 "cannot read the files in $remote; check the password in rclone.conf"
+}
+
+# Uploads the shorter files again. That cannot lose anything if BACKUP is intact, and if all that can be read of such a
+# file is the beginning of the local one. Any other file stays, and bucket_copy reports it.
+bucket_complete() {
+    [ -s "$state/shorter" ] || return 0
+    lockstep backup verify "$backup" >/dev/null
+
+    while read -r file; do
+        # cmp -l lists the bytes that differ. Both commands complain of the early end, which is expected here.
+        difference=$(rclone cat "$remote/$file" </dev/null 2>/dev/null |
+            cmp -l - "$backup/$file" 2>/dev/null | head -n 1)
+        [ -n "$difference" ] || echo "$file"
+    done <"$state/shorter" >"$state/incomplete"
+
+    [ ! -s "$state/incomplete" ] || rclone copy --size-only --files-from-raw "$state/incomplete" "$backup" "$remote"
+}
+
+# Sets `keep` from OFFSITE_KEEP, and records it in the name of an object; or else sets it from that name. A forgotten
+# setting, for example on a new host, therefore does not shorten the period.
+bucket_agree_on_keep() {
+    sed -n -E 's/^[0-9]+\toffsite-keep-([1-9][0-9]*d)$/\1/p' "$state/remote.sizes" >"$state/periods"
+    if [ -z "$keep" ]; then
+        keep=$(sort -n "$state/periods" | tail -n 1)
+        keep=${keep:-30d}
+        return 0
+    fi
+
+    # The object is not empty, so that its size shows whether the upload was complete.
+    grep -q -x -P "[1-9][0-9]*\toffsite-keep-$keep" "$state/remote.sizes" ||
+        echo "$keep" | rclone rcat "$remote/offsite-keep-$keep"
+
+    sed -e "/^$keep\$/d" -e 's/^/offsite-keep-/' "$state/periods" >"$state/delete"
+    [ ! -s "$state/delete" ] || rclone delete --files-from-raw "$state/delete" "$remote"
+}
+
 # Uploads the files that the bucket lacks. The oldest go first, so that an interrupted copy lacks only the end of the
 # log. Sizes are compared instead of times, because two hosts store the same plugin at different times.
 bucket_copy() {
-    rclone copy --immutable --size-only --exclude '*.new' --exclude /lock \
-        --check-first --order-by modtime,ascending --transfers 8 "$backup" "$remote"
+    rclone copy --immutable --size-only --exclude '*.new' --exclude /lock --exclude '/*keep-*' \
+        --check-first --order-by modtime,ascending --transfers "$transfers" "$backup" "$remote"
 }
 
 # bucket_list FILE [FLAG...]: lists the bases, log files and restore points in the bucket. Plugins are left out, because
@@ -100,7 +159,7 @@ bucket_delete() {
 }
 
 [ $# = 2 ] || fail 2 "usage: offsite.sh BACKUP STATE"
-backup=$1 state=$2 remote=${OFFSITE_REMOTE:-} keep=${OFFSITE_KEEP:-30d}
+backup=$1 state=$2 remote=${OFFSITE_REMOTE:-} keep=${OFFSITE_KEEP:-} transfers=8
 
 # The remote becomes a label, so it must not be a connection string, which can contain a secret.
 matches "$remote" '[A-Za-z0-9_][A-Za-z0-9_-]*:[A-Za-z0-9_./-]+' ||
@@ -109,23 +168,23 @@ matches "$remote" '[A-Za-z0-9_][A-Za-z0-9_-]*:[A-Za-z0-9_./-]+' ||
 # The alert must also fire if no copy ever succeeds.
 grep -q -s -F "{remote=\"$remote\"}" "$state/metrics" || metrics_write 0
 
-matches "$keep" '[1-9][0-9]{0,4}d' || fail 2 "OFFSITE_KEEP is \"$keep\"; set it to a number of days, such as 30d"
+matches "${keep:-30d}" '[1-9][0-9]{0,4}d' || fail 2 "OFFSITE_KEEP is \"$keep\"; set it to a number of days, such as 30d"
 command -v rclone >/dev/null || fail 1 "rclone is missing; install it"
 
 began=$(date +%s)
 [ -d "$backup" ] || fail 1 "$backup does not exist; start \`lockstep backup follow\`"
-find "$backup/" -ignore_readdir_race -type f ! -name '*.new' -printf '%P\n' >"$state/local"
-sort -o "$state/local" "$state/local"
+find "$backup/" -ignore_readdir_race -type f ! -name '*.new' -printf '%s\t%P\n' >"$state/local.sizes"
+cut -f 2 "$state/local.sizes" | sort >"$state/local"
 grep -q '/base-' "$state/local" || fail 1 "$backup has no base yet; check that \`lockstep backup follow\` is running"
 
-# With a wrong password, this host would upload files that no restore can read, so first decrypt one from the bucket.
 # rclone exits with 3 if the path does not exist yet.
-rclone lsf --recursive --files-only --use-server-modtime --include 'base-*' "$remote" >"$state/bases" || [ $? = 3 ]
-if read -r base <"$state/bases"; then
-    rclone cat --count 1 "$remote/$base" >/dev/null ||
-        fail 1 "cannot read $remote/$base; check the password in rclone.conf"
-fi
+rclone lsf --recursive --files-only --use-server-modtime --format sp --separator "$(printf '\t')" "$remote" \
+    >"$state/remote.sizes" || [ $? = 3 ]
+shorter >"$state/shorter"
 
+bucket_check_password
+bucket_agree_on_keep
+bucket_complete
 bucket_copy
 
 # `backup follow` writes a file per second, and merges them later. Without this step, the bucket would collect millions

@@ -22,7 +22,8 @@ spec:
   strategy: {type: Recreate} # a single process may write to the folder
   selector: {matchLabels: { {{ include "lockstep.labels" (list $ $name) }} }}
   template:
-    {{- $command := list "lockstep" "backup" "follow" "/backup/follow" "--keep" $.Values.backup.keep }}
+    {{- $command := list "lockstep" "backup" "follow" "/backup/follow" }}
+    {{- with $.Values.backup.keep }}{{ $command = concat $command (list "--keep" .) }}{{ end }}
     {{- include "lockstep.client" (dict "root" $ "component" $name "client" "backup" "shard" $.Release.Name "command" $command "claim" $name) | nindent 4 }}
 {{- end }}
 
