@@ -70,7 +70,7 @@ static void machine_calls_print(const void *response)
     for (size_t i = 0; i < calls->n_slow; i++) machine_calls_print_call(calls->slow[i]);
 
     if (calls->n_faults + calls->n_slow > 0)
-        printf("\nTo run a command or a timer again: lockstep machine replay --until POSITION\n"
+        printf("\nTo run a command or a timer again: lockstep machine replay --before POSITION\n"
                "After a crash or an upgrade, that needs the directory of 'lockstep backup follow'.\n");
 }
 
@@ -88,7 +88,7 @@ const struct command command_machine_calls = {
     .details = "Shows what one node's state machine has run since the node started. Every node runs all commands and "
                "timers, but only its own queries; select a node with --to.\n"
                "A fault is an exception, a crash or a hang, and is listed with its stack trace. A call is slow if it "
-               "takes 50 ms or more. Pass a listed position to 'lockstep machine replay --until' to inspect the "
+               "takes 50 ms or more. Pass a listed position to 'lockstep machine replay --before' to inspect the "
                "command and the state before it.\n",
     .talks = true,
     .takes_shard = true,

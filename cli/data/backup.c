@@ -23,6 +23,7 @@
 #include "kit/replay/backup_replay.h"
 #include "cli/kit/plugin_argument.h"
 #include "cli/data/offline.h"
+#include "cli/replay/past.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner/elf_file.h"
 
@@ -70,24 +71,47 @@ static void backup_summary_show(const char *file, const struct backup_summary *s
 
 enum { CREATE_TO, CREATE_STALE, CREATE_ALONE, CREATE_JOURNAL };
 
-/* One member cannot tell whether the entries after its commit index were acknowledged or replaced. A backup holds only
- * committed entries, so the decision to keep them is left to `recover`. */
-static void create_warn_of_tail(const struct inspect_view *v)
-{
-    fprintf(stderr,
-            "warning: the backup leaves out entries %" PRIu64 "..%" PRIu64 ", which may hold acknowledged commands: "
-            "this node does not know whether they were committed\n"
-            "  back up the running cluster instead; if it is lost, 'lockstep recover' keeps these entries, and you can "
-            "repeat the backup afterwards\n",
-            v->commit + 1, v->last);
-}
-
 /* Why the directory has lost the newest part of its log; NULL = it has not. */
 static const char *create_tail_loss(const struct inspect_view *v)
 {
     if (v->truncated) return "this node's journal was truncated";
     if (v->power_lost) return "this node's host crashed, and durability \"os\" does not flush the journal";
     return NULL;
+}
+
+/* Whether a client may have had a reply to an entry after the commit index. That is not so for a new leader's empty
+ * entry, which even a clean shutdown can leave there. */
+static bool create_tail_has_commands(struct inspection *inspection)
+{
+    const struct inspect_view *v = inspect_view(inspection);
+    for (raft_index index = v->commit + 1; index <= v->last; index++) {
+        const uint8_t *entry;
+        struct entry_header header;
+        if (inspect_entry(inspection, index, &entry, &header, NULL, NULL) != 0) return true;
+        if (header.type == ENTRY_COMMANDS || header.type == ENTRY_CONFIGURATION) return true;
+    }
+    return false;
+}
+
+/* Reject a directory whose backup may lack commands that were acknowledged through this node. Returns the exit code. */
+static int create_check_complete(const struct cli *cli, struct inspection *inspection)
+{
+    const struct inspect_view *v = inspect_view(inspection);
+    const char *loss = create_tail_loss(v);
+    if (loss != NULL)
+        return cli_fail(cli, EXIT_DIVERGED, cli->command->name,
+                        "make the backup from another node; if none is left, add --stale to back up what remains",
+                        "%s, so acknowledged commands may be lost", loss);
+    if (!create_tail_has_commands(inspection)) return EXIT_OK;
+
+    /* One member cannot tell whether the entries after its commit index were acknowledged or replaced. A backup holds
+     * only committed entries, so the decision to keep them is left to `recover`. */
+    return cli_fail(cli, EXIT_REFUSED, cli->command->name,
+                    "back up the running cluster instead; if it is lost, run 'lockstep recover' first, which keeps "
+                    "these entries, or add --stale to leave them out",
+                    "entries %" PRIu64 "..%" PRIu64
+                    " may hold acknowledged commands, but this node does not know whether they were committed",
+                    v->commit + 1, v->last);
 }
 
 /* What a backup of a stopped node lacks. */
@@ -119,16 +143,20 @@ static int create_offline(const struct cli *cli, const struct backup_target *tar
                         diverged_at);
     }
 
-    const char *loss = create_tail_loss(v);
-    if (loss != NULL && cli->values[CREATE_STALE] == NULL && inspect_is_salvageable(inspection)) {
+    if (cli->values[CREATE_STALE] == NULL && inspect_is_salvageable(inspection))
+        code = create_check_complete(cli, inspection);
+    if (code != EXIT_OK) {
         inspect_close(inspection);
-        return cli_fail(cli, EXIT_DIVERGED, cli->command->name,
-                        "make the backup from another node; if none is left, add --stale to back up what remains",
-                        "%s, so acknowledged commands may be lost", loss);
+        return code;
     }
 
+    const char *loss = create_tail_loss(v);
     int rc = backup_create(inspection, target, cli_wall_ns(), show_replay_progress, ret, why, sizeof why);
-    if (rc == 0 && v->last > v->commit) create_warn_of_tail(v);
+    if (rc == 0 && create_tail_has_commands(inspection))
+        fprintf(stderr,
+                "warning: the backup leaves out entries %" PRIu64 "..%" PRIu64
+                ", which may hold acknowledged commands\n",
+                v->commit + 1, v->last);
     if (rc == 0 && loss != NULL)
         fprintf(stderr, "warning: %s: acknowledged commands after entry %" PRIu64 " may be lost\n", loss, v->last);
     if (rc == 0) *ret_omissions = (struct backup_omissions){v->last - v->commit, loss != NULL};
@@ -239,18 +267,30 @@ static int create_run(struct cli *cli)
 
 /* --- the backup that a command reads ------------------------------------------------------------------------------ */
 
-#define UNTIL_FLAG "until", "POSITION|TIME", "stop after this position, or at a time such as 2031-05-17T09:30:00Z"
+#define BEFORE_FLAG                                                                                                    \
+    "before", "POSITION|TIME", "stop just before that command, or before a time such as 2031-05-17T09:30:00Z"
+#define UNTIL_FLAG "until", "POSITION|TIME", "like --before, but include that command or time"
 #define SHARD_FLAG "shard", "N", "in a sharded backup, use only this shard's part of the restore point"
 #define ALONE_FLAG "alone", NULL, "with --shard, use that shard's whole backup and ignore restore points"
 
-/* Parse --until. A plain number is a log position, and anything else must be a time. Without the flag, the whole
- * backup is used. */
-static int backup_until_read(const struct cli *cli, int flag, struct backup_until *ret)
-{
-    const char *text = cli->values[flag];
-    *ret = (struct backup_until){BACKUP_UNTIL_END, 0};
-    if (text == NULL) return EXIT_OK;
+/* The order of these flags, in each command that has them. */
+enum { INPUT_BEFORE, INPUT_UNTIL, INPUT_SHARD, INPUT_ALONE };
 
+/* Parse --before as `machine replay` does, and return the last point that it includes. */
+static int backup_before_read(const struct cli *cli, const char *text, struct backup_until *ret)
+{
+    int code = past_point_read(cli, "--before", text, ret);
+    if (code != EXIT_OK) return code;
+    if (ret->kind == BACKUP_UNTIL_POSITION && ret->value == 0)
+        return cli_fail(cli, EXIT_USAGE, "--before", "", "positions are counted from 1");
+
+    if (ret->value > 0) ret->value--;
+    return EXIT_OK;
+}
+
+/* Parse --until. A plain number is a log position, and anything else must be a time. */
+static int backup_until_read(const struct cli *cli, const char *text, struct backup_until *ret)
+{
     ret->kind = text_parse_u64(text, &ret->value) ? BACKUP_UNTIL_POSITION : BACKUP_UNTIL_TIME;
     if (ret->kind == BACKUP_UNTIL_POSITION) return EXIT_OK;
     if (text_parse_time(text, &ret->value)) {
@@ -264,6 +304,19 @@ static int backup_until_read(const struct cli *cli, int flag, struct backup_unti
     return cli_fail(cli, EXIT_USAGE, "--until",
                     "give a position, or a time with its zone: 2031-05-17T09:30:00Z or 2031-05-17T11:30:00+02:00",
                     "'%.60s' is neither a position nor a time", text);
+}
+
+/* Find where to stop, from --before or --until. Without these flags, the whole backup is used. */
+static int backup_end_read(const struct cli *cli, int flags, struct backup_until *ret)
+{
+    const char *before = cli->values[flags + INPUT_BEFORE];
+    const char *until = cli->values[flags + INPUT_UNTIL];
+    if (before != NULL && until != NULL)
+        return cli_fail(cli, EXIT_USAGE, "--before", "omit one of them", "it cannot be combined with --until");
+
+    *ret = (struct backup_until){BACKUP_UNTIL_END, 0};
+    if (before != NULL) return backup_before_read(cli, before, ret);
+    return until != NULL ? backup_until_read(cli, until, ret) : EXIT_OK;
 }
 
 int backup_temporary_open(char ret_path[STORAGE_PATH_BYTES_MAX])
@@ -306,21 +359,23 @@ struct backup_input {
     struct archive_path all;  /* the directory with all incarnations of that shard */
     const char *name;         /* for display */
     struct backup_until until;
+    bool is_whole;         /* no flag has limited the end */
     uint64_t first, count; /* in chosen.point.shards */
 };
 
-/* Select the backups to read. `flags` is the index of --until, which --shard and --alone must follow. */
+/* Select the backups to read. `flags` is the index of --before, which the other INPUT_ flags must follow. */
 static int backup_input_open(const struct cli *cli, int flags, struct backup_input *in)
 {
     const struct restore_point *point = &in->chosen.point;
-    const bool is_alone = cli->values[flags + 2] != NULL;
+    const bool is_alone = cli->values[flags + INPUT_ALONE] != NULL;
     uint64_t shard = 0;
 
-    if (backup_until_read(cli, flags, &in->until) != EXIT_OK ||
-        cli_number(cli, flags + 1, 1, SHARDS_MAX, &shard) != EXIT_OK)
+    if (backup_end_read(cli, flags, &in->until) != EXIT_OK ||
+        cli_number(cli, flags + INPUT_SHARD, 1, SHARDS_MAX, &shard) != EXIT_OK)
         return EXIT_USAGE;
     if (is_alone && shard == 0) return cli_fail(cli, EXIT_USAGE, "--alone", "give --shard N", "requires a shard");
 
+    in->is_whole = in->until.kind == BACKUP_UNTIL_END;
     in->path = backup_input_path(cli);
     if (in->path == NULL) return EXIT_FAILED;
 
@@ -374,7 +429,7 @@ static int backup_input_plan(const struct cli *cli, const struct backup_input *i
 
 /* --- verify ------------------------------------------------------------------------------------------------------- */
 
-enum { VERIFY_RESTORE, VERIFY_CALL_TIMEOUT, VERIFY_UNTIL, VERIFY_SHARD, VERIFY_ALONE, VERIFY_LIST };
+enum { VERIFY_RESTORE, VERIFY_CALL_TIMEOUT, VERIFY_BEFORE, VERIFY_UNTIL, VERIFY_SHARD, VERIFY_ALONE, VERIFY_LIST };
 
 /* Report the outcome of --restore: in `output` for JSON, or as text if `output` is NULL. */
 static void backup_replay_show(Output__Backup *output, const struct backup_head *head,
@@ -422,13 +477,13 @@ static int backup_verify_part(const struct cli *cli, const struct backup_input *
     static struct backup_plan plan;
     struct backup_restored replay;
     char why[BACKUP_WHY_BYTES];
-    const bool restores = cli->values[VERIFY_RESTORE] != NULL, is_whole = cli->values[VERIFY_UNTIL] == NULL;
+    const bool restores = cli->values[VERIFY_RESTORE] != NULL;
     const char *path = in->name;
 
     int rc = backup_input_plan(cli, in, &plan, why);
 
-    /* The plan covers only the files that a restore needs. Without --until, check the older files too. */
-    if (rc == 0 && plan.is_folder && is_whole) rc = backup_verify_folders(in->all.text, why);
+    /* The plan covers only the files that a restore needs. Without a limit, check the older files too. */
+    if (rc == 0 && plan.is_folder && in->is_whole) rc = backup_verify_folders(in->all.text, why);
     if (rc == 0 && restores) rc = replay_whole(&plan, call_timeout_ns, show_replay_progress, &replay, why, sizeof why);
     backup_plan_close(&plan);
 
@@ -442,7 +497,7 @@ static int backup_verify_part(const struct cli *cli, const struct backup_input *
     const char *name = plan.is_folder ? plan.archive.folder.text : path;
     Output__Backup *output = cli->json ? output_backup(name, &plan.summary) : NULL;
     if (!cli->json) backup_summary_show(name, &plan.summary);
-    if (!cli->json) printf("intact    every byte %swas checked\n", is_whole ? "" : "that is needed ");
+    if (!cli->json) printf("intact    every byte %swas checked\n", in->is_whole ? "" : "that is needed ");
     if (restores)
         backup_replay_show(output, &plan.summary.head, &replay);
     else if (!cli->json)
@@ -456,15 +511,16 @@ static int backup_verify_run(struct cli *cli)
 {
     static struct backup_input in; /* large */
     uint64_t call_timeout_ns = LOCKSTEP_SECONDS(30);
+    const bool has_end = cli->values[VERIFY_BEFORE] != NULL || cli->values[VERIFY_UNTIL] != NULL;
     if (cli->values[VERIFY_LIST] != NULL &&
-        (cli->values[VERIFY_RESTORE] != NULL || cli->values[VERIFY_UNTIL] != NULL || cli->values[VERIFY_SHARD] != NULL))
+        (cli->values[VERIFY_RESTORE] != NULL || has_end || cli->values[VERIFY_SHARD] != NULL))
         return cli_fail(cli, EXIT_USAGE, "--list", "omit it",
-                        "it checks nothing, so it takes no --restore, --until or --shard");
+                        "it checks nothing, so it takes no --restore, --before, --until or --shard");
     if (cli->values[VERIFY_LIST] != NULL) return backup_list_run(cli);
 
     int code = cli_duration(cli, VERIFY_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &call_timeout_ns);
-    if (code == EXIT_OK) code = backup_input_open(cli, VERIFY_UNTIL, &in);
-    if (code == EXIT_OK && cli->values[VERIFY_UNTIL] == NULL) code = backup_points_verify(cli, in.path);
+    if (code == EXIT_OK) code = backup_input_open(cli, VERIFY_BEFORE, &in);
+    if (code == EXIT_OK && in.is_whole) code = backup_points_verify(cli, in.path);
     for (uint64_t i = 0; code == EXIT_OK && i < in.count; i++) {
         backup_input_select(&in, i);
         code = backup_verify_part(cli, &in, call_timeout_ns);
@@ -474,7 +530,7 @@ static int backup_verify_run(struct cli *cli)
 
 /* --- restore ------------------------------------------------------------------------------------------------------ */
 
-enum { RESTORE_CONFIG, RESTORE_NODE, RESTORE_UNTIL, RESTORE_SHARD, RESTORE_ALONE };
+enum { RESTORE_CONFIG, RESTORE_NODE, RESTORE_BEFORE, RESTORE_UNTIL, RESTORE_SHARD, RESTORE_ALONE };
 
 /* Return the nth item of a comma-separated list, or the last item if the list is shorter. `list` may be NULL. */
 static const char *restore_item(const char *list, uint64_t nth, char ret[STORAGE_PATH_BYTES_MAX])
@@ -515,6 +571,29 @@ static void restore_warn_of_architecture(const struct storage_options *storage, 
     free(file.bytes);
 }
 
+/* Show the last command for the state machine, so that the user can tell whether the restore ended at the right place.
+ * Returns NULL if no such command follows the snapshot, or if it was printed as text. */
+static Output__Command *restore_show_last_command(const struct cli *cli, const struct backup_plan *plan)
+{
+    const struct command_view *view = &plan->last_command;
+    if (view->position == 0) {
+        if (!cli->json && plan->summary.head.snapshot.base.index != 0) puts("last command kept: it is in the snapshot");
+        return NULL;
+    }
+
+    const struct shown_command shown =
+        show_command(view->header.kind, slice_of_bytes(view->payload, view->header.bytes));
+    if (cli->json)
+        return output_command(OUTPUT(Command, .position = view->position, .kind = show_command_kind(view->header.kind),
+                                     .session = view->header.session, .seq = view->header.seq, .client = view->client),
+                              shown);
+
+    printf("last command kept: position %" PRIu64 ", %s%s", view->position, shown.method,
+           shown.method[0] != 0 ? " " : "");
+    offline_show_payload(shown.payload);
+    return NULL;
+}
+
 /* Restore one cluster or shard. With `only_checks`, validate the directory and the backup but create nothing. */
 static int restore_part(const struct cli *cli, const struct backup_input *in, uint64_t nth, bool only_checks)
 {
@@ -536,11 +615,11 @@ static int restore_part(const struct cli *cli, const struct backup_input *in, ui
 
     int rc = only_checks ? restore_check_directory(options.storage.directory, nth, why) : 0;
     if (rc == 0) rc = backup_input_plan(cli, in, &plan, why);
-    const struct archive_path folder = plan.archive.folder;
     if (rc == 0 && !only_checks) rc = restore_from_backup(&options, &plan, &result, why, sizeof why);
-    backup_plan_close(&plan);
-    if (rc != 0) return offline_fail(cli, rc, why);
-    if (only_checks) return EXIT_OK;
+    if (rc != 0 || only_checks) {
+        backup_plan_close(&plan);
+        return rc == 0 ? EXIT_OK : offline_fail(cli, rc, why);
+    }
 
     restore_warn_of_architecture(&options.storage, &result.configuration.configuration.machine.active);
     if (result.missing_bytes != 0)
@@ -550,10 +629,13 @@ static int restore_part(const struct cli *cli, const struct backup_input *in, ui
                 options.storage.directory, text_about_bytes(result.missing_bytes).text);
 
     const uint64_t old_id = summary->configuration.configuration.cluster_id;
-    if (!cli->json) {
+    if (!cli->json)
         printf("%s: restored from %s: all that was committed up to position %" PRIu64 ", %s\n",
-               options.storage.directory, plan.is_folder ? folder.text : cli->words[0], summary->base.next_position - 1,
-               offline_time(summary->base.time_ns));
+               options.storage.directory, plan.is_folder ? plan.archive.folder.text : cli->words[0],
+               summary->base.next_position - 1, offline_time(summary->base.time_ns));
+
+    Output__Command *last_command = restore_show_last_command(cli, &plan);
+    if (!cli->json) {
         printf("cluster %s has a new id: %016" PRIx64 " (it was %016" PRIx64
                "), with %s alone; members of the old cluster are rejected\n",
                result.bootstrap.cluster, result.configuration.configuration.cluster_id, old_id, options.node);
@@ -561,12 +643,14 @@ static int restore_part(const struct cli *cli, const struct backup_input *in, ui
                "read_only\n");
     }
 
-    offline_print_restored(
-        cli, &server, config,
-        OUTPUT(Restored, .directory = options.storage.directory, .node = options.node, .member_id = result.member_id,
-               .cluster = result.bootstrap.cluster, .cluster_id = result.configuration.configuration.cluster_id,
-               .old_cluster_id = old_id, .last = result.last.index, .term = result.last.term,
-               .last_position = summary->base.next_position - 1, .last_time_ns = summary->base.time_ns));
+    offline_print_restored(cli, &server, config,
+                           OUTPUT(Restored, .directory = options.storage.directory, .node = options.node,
+                                  .member_id = result.member_id, .cluster = result.bootstrap.cluster,
+                                  .cluster_id = result.configuration.configuration.cluster_id, .old_cluster_id = old_id,
+                                  .last = result.last.index, .term = result.last.term,
+                                  .last_position = summary->base.next_position - 1,
+                                  .last_time_ns = summary->base.time_ns, .last_command = last_command));
+    backup_plan_close(&plan);
     return EXIT_OK;
 }
 
@@ -575,7 +659,7 @@ static int restore_run(struct cli *cli)
     static struct backup_input in; /* large */
     const struct restore_point *point = &in.chosen.point;
     uint64_t configs = 1;
-    int code = backup_input_open(cli, RESTORE_UNTIL, &in);
+    int code = backup_input_open(cli, RESTORE_BEFORE, &in);
     for (const char *at = cli->values[RESTORE_CONFIG]; at != NULL && *at != 0; at++)
         if (*at == ',') configs++;
     if (code == EXIT_OK && in.count > 1 && configs != in.count)
@@ -609,8 +693,7 @@ static const struct cli_flag create_flags[] = {
     [CREATE_TO] = {"to", "FILE", "the file to create, or with shards the directory; - for standard output"},
     [CREATE_STALE] =
         {"stale", NULL,
-         "back up one member's committed data, which may be out of date; works without a leader, and for a "
-         "directory whose journal has lost its end"},
+         "accept a backup that may lack acknowledged commands: take what one member knows to be committed"},
     [CREATE_ALONE] = {"alone", NULL, "back up only the shard in --from, to a file; implied by --stale"},
     [CREATE_JOURNAL] = {OFFLINE_JOURNAL_FLAG},
     {NULL, NULL, NULL},
@@ -620,6 +703,7 @@ static const struct cli_flag verify_flags[] = {
     [VERIFY_RESTORE] = {"restore", NULL, "also restore the snapshot and apply the log; runs the backup's code"},
     [VERIFY_CALL_TIMEOUT] = {"call-timeout", "TIME",
                              "with --restore, treat a longer state machine call as a hang; default: 30s"},
+    [VERIFY_BEFORE] = {BEFORE_FLAG},
     [VERIFY_UNTIL] = {UNTIL_FLAG},
     [VERIFY_SHARD] = {SHARD_FLAG},
     [VERIFY_ALONE] = {ALONE_FLAG},
@@ -630,6 +714,7 @@ static const struct cli_flag verify_flags[] = {
 static const struct cli_flag restore_flags[] = {
     [RESTORE_CONFIG] = {"config", "FILE", "the new cluster's configuration file; default: lockstep.toml"},
     [RESTORE_NODE] = {"node", "NAME", "the first node, whose data directory is created; default: LOCKSTEP_NODE"},
+    [RESTORE_BEFORE] = {BEFORE_FLAG},
     [RESTORE_UNTIL] = {UNTIL_FLAG},
     [RESTORE_SHARD] = {SHARD_FLAG},
     [RESTORE_ALONE] = {ALONE_FLAG},
@@ -648,13 +733,14 @@ const struct command command_backup_create = {
                "  lockstep backup create --to - | gpg --encrypt -r ops >demo.backup.gpg\n"
                "With shards, the backup is a directory that holds a consistent restore point for all shards. "
                "Clients are not blocked while it is taken.\n"
-               "To back up a stopped node, pass its data directory as DIR. The directory is not modified. Entries "
-               "that the node does not know to be committed are left out, with a warning. If the node's journal was "
-               "truncated, or its host crashed at durability \"os\", add --stale to back up what remains.\n"
+               "To back up a stopped node, pass its data directory as DIR. The directory is not modified. After a "
+               "crash, the node may not know whether its last entries were committed, or may have lost them. The "
+               "command then fails, unless you add --stale.\n"
                "Exit status:\n"
                "  3  the cluster has no leader\n"
-               "  5  DIR is in use, or the backup file already exists\n"
-               "  7  DIR is corrupt, or its replica has diverged\n",
+               "  5  DIR is in use or has entries not known to be committed, or the backup\n"
+               "     file already exists\n"
+               "  7  DIR is corrupt or has lost entries, or its replica has diverged\n",
     .talks = true,
     .reads_from = true,
     .timeout = "10s for each request",
@@ -693,12 +779,13 @@ const struct command command_backup_restore = {
                "  lockstep backup restore demo.backup --config lockstep.toml --node n1\n"
                "The restored cluster gets a new id and rejects nodes of the old cluster. Add the other nodes "
                "afterwards, with empty data directories.\n"
-               "For point-in-time recovery, use --until. 'lockstep tail' shows the positions of commands, and "
+               "For point-in-time recovery, use --before. 'lockstep tail' shows the positions of commands, and "
                "'lockstep backup verify --list' shows the ranges that you can restore.\n"
-               "  lockstep backup restore /backup --node n1 --until 2031-05-17T09:30:00Z\n"
+               "  lockstep backup restore /backup --node n1 --before 2031-05-17T09:30:00Z\n"
                "The newest incarnation in DIR is restored. If it is unclear which one that is, the command asks you to "
                "name a subdirectory.\n"
-               "A sharded backup is restored to its latest restore point, or the latest one up to --until. Pass "
+               "A sharded backup is restored to its latest restore point, or the latest one that --before or --until "
+               "allows. Pass "
                "comma-separated lists to --config and --node, with one item per shard, or restore each shard on its "
                "own host with --shard.\n"
                "Exit status (nothing is created in these cases):\n"

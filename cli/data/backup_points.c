@@ -156,7 +156,7 @@ int backup_point_choose(const struct cli *cli, const char *directory, struct bac
                         until.kind == BACKUP_UNTIL_TIME ? " up to that time" : "",
                         choice.passed_over[0] != 0 ? ": " : "", choice.passed_over);
     if (ret->point.count != 0 && until.kind == BACKUP_UNTIL_POSITION)
-        return cli_fail(cli, EXIT_USAGE, "--until", "give a time, or add --shard N --alone",
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "give a time, or add --shard N --alone",
                         "a position belongs to one shard");
 
     const int code = point_check_order(cli, &choice);

@@ -225,10 +225,8 @@ static void commands_show(Output__Entry *output, const uint8_t *entry, const str
             printf(" session=%016" PRIx64 " seq=%" PRIu64, c->session, c->seq);
         if (shown.method[0] != 0) printf(" method=%s", shown.method);
 
-        enum { SHOWN_BYTES_MAX = 120 };
         printf(" bytes=%zu%s", shown.bytes, shown.payload.size > 0 ? "  " : "");
-        show_reply(stdout, true, (const uint8_t *)shown.payload.data, MIN(shown.payload.size, SHOWN_BYTES_MAX));
-        puts(shown.payload.size > SHOWN_BYTES_MAX ? "..." : "");
+        offline_show_payload(shown.payload);
     }
 }
 

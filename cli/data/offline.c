@@ -5,6 +5,7 @@
 
 #include <inttypes.h>
 #include <signal.h>
+#include <sys/param.h>
 #include <sys/random.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -144,6 +145,13 @@ void offline_show_machine(const struct configuration *committed, const struct ve
     if (record->skipped_count > 0)
         printf("skipped   %" PRIu64 " command%s that failed, the last at position %" PRIu64 "\n", record->skipped_count,
                record->skipped_count == 1 ? "" : "s", record->skipped[0].position);
+}
+
+void offline_show_payload(struct slice payload)
+{
+    enum { SHOWN_BYTES_MAX = 120 };
+    show_reply(stdout, true, (const uint8_t *)payload.data, MIN(payload.size, SHOWN_BYTES_MAX));
+    puts(payload.size > SHOWN_BYTES_MAX ? "..." : "");
 }
 
 int offline_restore_options(const struct cli *cli, const char *config, const char *node, struct server_options *server,

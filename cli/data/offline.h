@@ -45,6 +45,9 @@ void offline_show_machine(const struct configuration *committed, const struct ve
 Output__Machine *output_machine(const struct configuration *committed, const struct version_needs *needs);
 Output__Version *output_version(const struct machine_version *version);
 
+/* Print the beginning of a command's payload, and end the line. */
+void offline_show_payload(struct slice payload);
+
 /* The name of a durability level. */
 const char *offline_level_name(uint32_t level);
 /* A log entry's time as UTC text, in one of a few static buffers used in turn. */

@@ -20,7 +20,7 @@
 
 enum {
     FLAG_SINCE,
-    FLAG_UNTIL,
+    FLAG_BEFORE,
     FLAG_KEY,
     FLAG_QUERY,
     FLAG_EXPECT,
@@ -28,7 +28,8 @@ enum {
     FLAG_GDB,
     FLAG_EVERY_COMMAND,
     FLAG_SHARD,
-    FLAG_CALL_TIMEOUT
+    FLAG_CALL_TIMEOUT,
+    FLAG_UNTIL
 };
 
 /* --- the source --- */
@@ -134,12 +135,12 @@ static int source_choose_range(struct past *past, const char *path, struct backu
     return 0;
 }
 
-int replay_open_source(struct past *past, struct cli *cli, const char *until)
+int replay_open_source(struct past *past, struct cli *cli, const char *before)
 {
     struct backup_until point = {BACKUP_UNTIL_END, 0};
     struct archive_path path;
     char why[BACKUP_WHY_BYTES];
-    int code = until != NULL ? past_point_read(cli, "--until", until, &point) : EXIT_OK;
+    int code = before != NULL ? past_point_read(cli, "--before", before, &point) : EXIT_OK;
     if (code == EXIT_OK) code = source_find(cli, &path);
     if (code != EXIT_OK) return code;
 
@@ -167,7 +168,7 @@ int replay_open_source(struct past *past, struct cli *cli, const char *until)
     if (has_gap)
         past_print(past, "note", 0, NULL,
                    "the directory has more commands beyond a gap; see 'lockstep backup verify --list', and choose with "
-                   "--until");
+                   "--before");
     if (is_corrupt)
         past_print(past, "note", 0, NULL,
                    "a file of the directory is corrupt or missing; 'lockstep backup verify' names it");
@@ -175,7 +176,7 @@ int replay_open_source(struct past *past, struct cli *cli, const char *until)
         past_print(past, "note", 0, NULL, "a snapshot has replaced all commands; 'lockstep backup follow' keeps them");
 
     fflush(stdout); /* a replay takes time */
-    return code == EXIT_OK ? past_position_of(past, "--until", point, &past->until) : code;
+    return code == EXIT_OK ? past_position_of(past, "--before", point, &past->until) : code;
 }
 
 /* Move the start of all searches to the point of --since. The earlier commands are still needed to build the state,
@@ -190,12 +191,19 @@ static int source_apply_since(struct past *past, const char *since)
     if (code == EXIT_OK) code = past_position_of(past, "--since", point, &position);
     if (code != EXIT_OK) return code;
 
-    if (position > past->until) return cli_fail(cli, EXIT_USAGE, "--since", "swap the two", "that is after --until");
+    if (position > past->until) return cli_fail(cli, EXIT_USAGE, "--since", "swap the two", "that is after --before");
     past->first = position;
     return EXIT_OK;
 }
 
 /* --- the command --- */
+
+int replay_reject_until(const struct cli *cli, int flag)
+{
+    if (cli->values[flag] == NULL) return EXIT_OK;
+    return cli_fail(cli, EXIT_USAGE, "--until", "use --before, which stops just before that command",
+                    "'%s' does not accept this flag", cli->command->name);
+}
 
 static int replay_check_flags(const struct cli *cli)
 {
@@ -206,11 +214,11 @@ static int replay_check_flags(const struct cli *cli)
         return cli_fail(cli, EXIT_USAGE, "--key", "omit one of them", "a replay watches either a key or a query");
     if (given[FLAG_EXPECT] != NULL && given[FLAG_QUERY] == NULL)
         return cli_fail(cli, EXIT_USAGE, "--expect", "give --query", "this is the right answer to a query");
-    if (given[FLAG_EVERY_COMMAND] != NULL && (watches || given[FLAG_UNTIL] != NULL))
+    if (given[FLAG_EVERY_COMMAND] != NULL && (watches || given[FLAG_BEFORE] != NULL))
         return cli_fail(cli, EXIT_USAGE, "--every-command", "omit it",
-                        "the invariant is not checked with --until, --key or --query");
+                        "the invariant is not checked with --before, --key or --query");
     if (given[FLAG_GDB] != NULL && watches && given[FLAG_EXPECT] == NULL)
-        return cli_fail(cli, EXIT_USAGE, "--gdb", "list the changes first, and then give --until POSITION --gdb",
+        return cli_fail(cli, EXIT_USAGE, "--gdb", "list the changes first, and then give --before POSITION --gdb",
                         "gdb needs a single command");
     return EXIT_OK;
 }
@@ -227,7 +235,7 @@ static int replay_dispatch(struct past *past)
     if (compared != EXIT_OK && different == 0) return compared;
     past->culprit = 0;
 
-    if (given[FLAG_UNTIL] != NULL && !watches)
+    if (given[FLAG_BEFORE] != NULL && !watches)
         return given[FLAG_GDB] != NULL ? steps_debug(past, past->until) : steps_prompt(past, past->until);
 
     int code;
@@ -263,9 +271,10 @@ static int replay_run(struct cli *cli)
     struct replay *r = &past.replay;
 
     replay_prepare(&past, cli);
-    r->shows_output = cli->values[FLAG_UNTIL] != NULL || cli->values[FLAG_GDB] != NULL;
+    r->shows_output = cli->values[FLAG_BEFORE] != NULL || cli->values[FLAG_GDB] != NULL;
 
-    int code = replay_check_flags(cli);
+    int code = replay_reject_until(cli, FLAG_UNTIL);
+    if (code == EXIT_OK) code = replay_check_flags(cli);
     if (code == EXIT_OK)
         code = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &r->call_timeout_ns);
     if (code == EXIT_OK && cli->values[FLAG_MACHINE] != NULL) {
@@ -279,7 +288,7 @@ static int replay_run(struct cli *cli)
     if (code == EXIT_OK) code = cli_number(cli, FLAG_SHARD, 1, SHARDS_MAX, &shard);
     cli->shard = (uint32_t)shard;
 
-    if (code == EXIT_OK) code = replay_open_source(&past, cli, cli->values[FLAG_UNTIL]);
+    if (code == EXIT_OK) code = replay_open_source(&past, cli, cli->values[FLAG_BEFORE]);
     if (code == EXIT_OK && cli->values[FLAG_SINCE] != NULL) code = source_apply_since(&past, cli->values[FLAG_SINCE]);
     r->substitute_position = past.until;
     if (code == EXIT_OK) code = replay_dispatch(&past);
@@ -293,17 +302,18 @@ static int replay_run(struct cli *cli)
 
 static const struct cli_flag replay_flags[] = {
     [FLAG_SINCE] = {"since", "POSITION|TIME", "start a search at that command"},
-    [FLAG_UNTIL] = {"until", "POSITION|TIME", "stop just before that command (or at 'end'), and open a prompt"},
+    [FLAG_BEFORE] = {"before", "POSITION|TIME", "stop just before that command (or at 'end'), and open a prompt"},
     [FLAG_KEY] = {"key", "KEY", "print each command that changed this key, row (TABLE/ID) or entity (TYPE/KEY)"},
     [FLAG_QUERY] = {"query", "QUERY", "print each command that changed the answer to this query"},
     [FLAG_EXPECT] = {"expect", "ANSWER",
                      "with --query: find the first command that makes this right answer wrong; ... is any text"},
     [FLAG_MACHINE] = {"machine", "FILE.so",
                       "replay with this build, and show the commands that it answers differently"},
-    [FLAG_GDB] = {"gdb", NULL, "stop in the handler of the command of --until, or of the command that is found"},
+    [FLAG_GDB] = {"gdb", NULL, "stop in the handler of the command of --before, or of the command that is found"},
     [FLAG_EVERY_COMMAND] = {"every-command", NULL, "check the invariant after every command, however long that takes"},
     [FLAG_SHARD] = {"shard", "N", "the shard to replay, in a sharded application"},
     [FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", "a call that takes longer counts as hanging; default: 30s"},
+    [FLAG_UNTIL] = {REPLAY_UNTIL_FLAG},
     {0},
 };
 
@@ -318,17 +328,17 @@ const struct command command_machine_replay = {
         "not modified. Reading from a cluster needs the permission \"backup\", and yields only the commands since the "
         "latest snapshot. The private key of a certificate comes from LOCKSTEP_KEY.\n"
         "Without flags, applies all commands and reports the first one that breaks the invariant.\n"
-        "The prompt of --until reads standard input. It accepts the lines of 'lockstep machine run', and "
+        "The prompt of --before reads standard input. It accepts the lines of 'lockstep machine run', and "
         "these:\n" STEPS_HELP
-        "With --key or --query, --until ends the search instead of opening a prompt. --machine replaces the latest "
-        "version, or the version at --until.\n"
+        "With --key or --query, --before ends the search instead of opening a prompt. --machine replaces the latest "
+        "version, or the version at --before.\n"
         "Exit status: 1 if an offending command was found, --machine alone found a difference, or a line at the prompt "
         "failed; 5 if the point cannot be reached; 7 if the backup is corrupt.\n"
         "\n"
         "  lockstep machine replay --machine bank-2.so    # before an upgrade\n"
         "  lockstep machine replay /backup --key account/ann\n"
         "  lockstep machine replay /backup --query total --expect 0\n"
-        "  lockstep machine replay /backup --until 4711 --gdb\n",
+        "  lockstep machine replay /backup --before 4711 --gdb\n",
     .talks = true,
     .reads_from = true,
     .timeout = "10s for each request",

@@ -379,7 +379,7 @@ static int watch_print_summary(struct watch *watch)
                                    : "the answer is never right; without --expect, each change of the answer is shown");
     else if (watch->changes == 0 && is_absent)
         past_print(watch->past, "summary", 0, record,
-                   "the key never exists; with --until, the line '? .list' shows what does");
+                   "the key never exists; with --before, the line '? .list' shows what does");
     else
         past_print(watch->past, "summary", 0, record, "%s", search_count(watch->changes, "change"));
 

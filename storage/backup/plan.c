@@ -31,6 +31,7 @@ struct plan_reading {
     struct backup_plan *plan;
     struct backup_sink sink;
     struct version_list given; /* the plugins that the sink has received */
+    bool notes_last_command;   /* in the dry run, which has no sink */
     bool base_is_intact;       /* the base was read without error, so an older base would not help */
     char *why;
     size_t why_capacity;
@@ -87,6 +88,26 @@ static int plan_on_file(void *context, const struct version_file *file)
     return r->sink.file != NULL ? r->sink.file(r->sink.context, file) : 0;
 }
 
+/* If the entry has commands for the state machine, keep a copy of it, and note the last of them. */
+static int plan_note_last_command(struct plan_reading *r, const uint8_t *entry, const struct entry_header *header)
+{
+    struct backup_plan *plan = r->plan;
+    struct entry_cursor cursor = entry_cursor(entry, header);
+    struct command_view command;
+    log_position last = 0;
+    while (entry_cursor_next(&cursor, &command))
+        if (command_is_for_machine(command.header.kind)) last = command.position;
+    if (last == 0) return 0;
+
+    buffer_clear(&plan->last_entry);
+    if (!buffer_append(&plan->last_entry, entry, header->bytes))
+        return text_fail(LOCKSTEP_ENOMEM, r->why, r->why_capacity, "out of memory; free some memory");
+
+    cursor = entry_cursor(buffer_bytes(&plan->last_entry), header);
+    while (cursor.position <= last) (void)entry_cursor_next(&cursor, &plan->last_command);
+    return 0;
+}
+
 /* Append an entry to the history, after checking that it continues the checksum chain. */
 static int plan_give_entry(struct plan_reading *r, const uint8_t *entry, const struct entry_header *header)
 {
@@ -95,6 +116,7 @@ static int plan_give_entry(struct plan_reading *r, const uint8_t *entry, const s
                          "%s: log entry %" PRIu64
                          " does not follow the entries before it; the directory has files of different backups",
                          r->plan->archive.folder.text, header->index);
+    if (r->notes_last_command) return plan_note_last_command(r, entry, header);
     return r->sink.entry != NULL ? r->sink.entry(r->sink.context, entry, header) : 0;
 }
 
@@ -388,7 +410,7 @@ static int plan_choose_base(struct backup_plan *plan, bool is_strict, char *why,
     int rc = LOCKSTEP_ENOTFOUND;
     for (size_t i = archive_base_count(a); i-- > 0;) {
         const struct archive_base *base = &archive_bases(a)[i];
-        struct plan_reading r = {.plan = plan, .why = why, .why_capacity = why_capacity};
+        struct plan_reading r = {.plan = plan, .notes_last_command = true, .why = why, .why_capacity = why_capacity};
         if (base->snapshot.index > plan->end.index || archive_base_is_outdated(a, base)) continue;
 
         log_position next = base->snapshot.next_position;
@@ -396,6 +418,7 @@ static int plan_choose_base(struct backup_plan *plan, bool is_strict, char *why,
         if (plan->end.position < end_min) continue;
 
         /* A dry run, without a sink. */
+        plan->last_command.position = 0;
         if (plan->is_folder) plan->base = archive_base_path(a, base->snapshot.index, base->origin);
         rc = plan_give_all(&r);
         bool base_is_bad = !r.base_is_intact && (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO);
@@ -442,6 +465,7 @@ int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const ch
     *plan = (struct backup_plan){.is_folder = archive_folders(disk, path, &folders, why, why_capacity) == 0,
                                  .progress = progress};
     buffer_close(&folders);
+    buffer_open(&plan->last_entry, ENTRY_BYTES_MAX);
     archive_open(&plan->archive, disk, path);
     plan->base = plan->archive.folder;
 
@@ -501,4 +525,5 @@ void backup_plan_begin_before(struct backup_plan *plan, const struct archive_ran
 void backup_plan_close(struct backup_plan *plan)
 {
     archive_close(&plan->archive);
+    buffer_close(&plan->last_entry);
 }

@@ -25,6 +25,11 @@ struct backup_plan {
     char avoided[STORAGE_PATH_BYTES_MAX + 512]; /* why a newer base is not used; "" = there is no such reason */
     char doubts[1024];    /* warnings, as lines of "problem; advice", where the result may differ from the request */
     struct log_point end; /* the last entry and the last command; UINT64_MAX = no limit */
+
+    /* The last command for the state machine in the history's log, after backup_plan_open(). Position 0 = there is
+     * none. It points into last_entry. */
+    struct command_view last_command;
+    struct buffer last_entry;
 };
 
 /* Choose the base, and check every byte that is needed. backup_plan_close() must follow, also after an error.

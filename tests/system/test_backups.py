@@ -107,6 +107,33 @@ class Single(BackupCase):
         node, _ = self.restored(cluster, "-", stdin=piped)
         self.assertEqual([node.read(b"get key%d" % number).reply for number in range(7)], values)
 
+    def test_before_stops_a_replay_and_a_restore_at_the_same_command(self):
+        cluster = self.cluster(nodes=1).start()
+        node, file = cluster.ready(), cluster.directory / "one"
+        put, deletion = (node.write(command).position for command in (b"put a 1", b"del a"))
+        self.lockstep("backup", "create", "--from", node.client_endpoint, "--to", file)
+        before, until = ("--before", str(deletion)), ("--until", str(deletion))
+
+        self.assertRegex(self.lockstep("machine", "replay", file, *before, stdin=b"? count a\n"), r"\n1\n$")
+        self.assertIn("use --before", self.lockstep("machine", "replay", file, *until, code=2))
+        self.assertEqual(self.json("backup", "verify", file, *before)["last_position"], deletion - 1)
+        self.assertIn("omit one", self.lockstep("backup", "verify", file, *before, *until, code=2))
+        self.assertIn("counted from 1", self.lockstep("backup", "verify", file, "--before", "0", code=2))
+
+        printed_time = self.lockstep("backup", "verify", file, *until).partition(f"position {deletion}, ")[2].split()[0]
+        self.assertEqual(self.json("backup", "verify", file, "--until", printed_time)["last_position"], deletion)
+        exact_ns = self.json("backup", "verify", file, *until)["last_time_ns"]
+        exact_time = f"{printed_time.partition('.')[0]}.{exact_ns % 10**9:09}Z"
+        self.assertEqual(self.json("backup", "verify", file, "--before", exact_time)["last_position"], deletion - 1)
+
+        node, result = self.restored(cluster, file, *before)
+        self.assertEqual((node.read(b"get a").reply, result["last_command"]["position"]), (b"1", put))
+
+        node.close()
+        shutil.rmtree(node.data)
+        printed = self.lockstep("backup", "restore", file, "--config", cluster.config, "--node", "n1", *until)
+        self.assertIn(f"last command kept: position {deletion}, del a\n", printed)
+
 
 class OnDisk(BackupCase):
     """A state in SSTables."""
@@ -241,11 +268,11 @@ class OnDisk(BackupCase):
         restored = self.json("backup", "verify", "--restore", folder)["restored"]
         self.assertEqual((restored["hash_compared"], restored["versions"]), (True, 2))
         lines = f"? get moment\n? count disk\n.goto {early + 1}\n? get moment\n"
-        said = self.lockstep("machine", "replay", folder, "--until", "end", stdin=lines.encode())
+        said = self.lockstep("machine", "replay", folder, "--before", "end", stdin=lines.encode())
         self.assertRegex(said, rf"(?s)late.*\b{len(self.values)}\n.*early")
         self.assertEqual(list(self.temporary.iterdir()), [])
 
-        command = [settings.PROGRAM, "machine", "replay", folder, "--until", "end"]
+        command = [settings.PROGRAM, "machine", "replay", folder, "--before", "end"]
         with subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, env=process.clean_environment(self.environment)
         ) as replay:

@@ -437,7 +437,7 @@ class Plugins(Upgrade):
 
         positions = sorted(counts, reverse=True)
         lines = "".join(f'.goto {position + 1}\n? count ""\n' for position in positions)
-        said = run("machine", "replay", "--until", "end", input=lines)
+        said = run("machine", "replay", "--before", "end", input=lines)
         self.assertEqual(re.findall(r"(?m)^\W*(\d+)$", said), [str(counts[position]) for position in positions], said)
 
 

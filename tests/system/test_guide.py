@@ -251,7 +251,7 @@ class Backups(GuideCase):
         for name in ("n1", "n2", "n3"):
             pathlib.Path(self.directory, "lockstep-data", name).rename(pathlib.Path(self.directory, f"{name}-old"))
 
-        printed = self.run_command(restore.replace("--until 7", f"--until {deletion - 1}"))
+        printed = self.run_command(restore.replace("--before 8", f"--before {deletion}"))
         self.assertEqual(blurred(printed), blurred(shown))
 
         for line in printed.partition("next, in this order:\n")[2].splitlines():

@@ -315,7 +315,7 @@ class Epochs(Offline):
         self.leads_alone(node)
         self.assertEqual(node.read(b"get last").reply, b"acknowledged")
 
-    def test_a_backup_of_a_killed_member_names_the_entries_that_it_leaves_out(self):
+    def test_a_backup_of_a_killed_member_leaves_out_entries_only_if_stale(self):
         cluster = self.cluster(nodes=3).start()
         node = cluster.leader()
 
@@ -327,15 +327,20 @@ class Epochs(Offline):
             return log if log["last"] > log["commit"] else None
 
         log = until(kill_after_a_command, settings.timeout(60), "entries after the commit index")
-        code, (made,), errors = as_json("backup", "create", node.data, "--to", cluster.directory / "backup")
+        backup, tail = cluster.directory / "backup", rf"entries {log['commit'] + 1}\.\.{log['last']}\b"
+        code, _, errors = lockstep("backup", "create", node.data, "--to", backup)
+        self.assertEqual((code, backup.exists()), (5, False))
+        self.assertRegex(errors, rf"(?s){tail}.*lockstep recover.*--stale")
+
+        code, (made,), errors = as_json("backup", "create", node.data, "--to", backup, "--stale")
         self.assertEqual((code, made["last"]), (0, log["commit"]), errors)
-        self.assertRegex(errors, rf"warning: .* entries {log['commit'] + 1}\.\.{log['last']}\b.*\n.*lockstep recover")
+        self.assertRegex(errors, f"warning: .* {tail}")
         self.assertEqual(made["entries_left_out"], log["last"] - log["commit"])
 
     def test_a_corrupt_backup_is_named_and_nothing_is_made_from_it(self):
         cluster = self.killed_cluster()
         backup, corrupt = cluster.directory / "backup", cluster.directory / "corrupt"
-        self.assertEqual(lockstep("backup", "create", cluster["n1"].data, "--to", backup)[0], 0)
+        self.assertEqual(lockstep("backup", "create", cluster["n1"].data, "--to", backup, "--stale")[0], 0)
         shutil.rmtree(cluster["n2"].data)
         whole = backup.read_bytes()
         for number in range(FLIPS):

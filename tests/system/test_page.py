@@ -422,7 +422,7 @@ class Calls(PageCase):
         self.open(node, answer)
         view = self.see(lambda view: "Write stalls 250 ms" in view.captions, "state-on-disk")
         self.assertRegex(view.text, r"Backfill of orders\s+400 of 1,000 rows")
-        self.assertRegex(view.text, r"80 ms\s+for positions 7 to 9\s+lockstep machine replay \S+ --until 7")
+        self.assertRegex(view.text, r"80 ms\s+for positions 7 to 9\s+lockstep machine replay \S+ --before 7")
 
 
 if __name__ == "__main__":

@@ -90,7 +90,7 @@ class Managed(ReplayCase):
         self.assertEqual(self.found("broken", "--every-command", "--since", guilty + 2), guilty + 2)
         self.assertIn("already broken before --since", self.replay("--since", guilty + 1, code=1))
         self.assertRegex(
-            self.replay("--until", guilty - 1, lines=[".step 2"]),
+            self.replay("--before", guilty - 1, lines=[".step 2"]),
             r"added\n.*add bad 1\n1\n.*\nthe invariant does not hold now: ",
         )
 
@@ -124,7 +124,7 @@ class Managed(ReplayCase):
         self.assertRegex(
             self.replay("--key", r"\x6b"), rf"  {TIME}  \(tick\)\n  before  \(absent\)\n  after   7\n4 changes\n"
         )
-        self.assertIn("\n1 change\n", self.replay("--key", "k", "--until", positions[3]))
+        self.assertIn("\n1 change\n", self.replay("--key", "k", "--before", positions[3]))
 
     def test_a_query_finds_the_command_that_makes_its_right_answer_wrong(self):
         self.start()
@@ -138,9 +138,9 @@ class Managed(ReplayCase):
     def test_the_prompt_moves_within_an_entry_and_undoes_the_users_commands(self):
         self.start()
         first, second, third, last = self.propose("add k 1", "add k 10", "index k 0", "add k 100")
-        index = self.records("command", "--until", third, lines=[".log 1"])[0]["command"]["index"]
+        index = self.records("command", "--before", third, lines=[".log 1"])[0]["command"]["index"]
         out = self.replay(
-            "--until",
+            "--before",
             second,
             lines=[
                 "? k",
@@ -174,11 +174,11 @@ class Managed(ReplayCase):
         self.assertIn("9 of 9 expectations held", out)
         self.assertRegex(out, rf"{second}  {TIME}  add k 10\n11\n  \* k  added\n{third}  {TIME}  index k 0\n{index}\n")
         self.assertIn(f"has left the log before command {last}", out)
-        out = self.replay("--until", second, code=1, lines=["add k 2", "crash k 0", "? crash", "? k", "= 3"])
+        out = self.replay("--before", second, code=1, lines=["add k 2", "crash k 0", "? crash", "? k", "= 3"])
         self.assertIn("1 of 1 expectations held", out)
         time = re.search(rf"{second}  ({TIME})", out)[1]
-        self.assertLessEqual(self.records("position", "--until", time)[0]["position"], second)
-        self.assertIn("stopped at the end", self.replay("--until", "2200-01-01T00:00:00Z"))
+        self.assertLessEqual(self.records("position", "--before", time)[0]["position"], second)
+        self.assertIn("stopped at the end", self.replay("--before", "2200-01-01T00:00:00Z"))
 
     def test_upgrades_and_skips_are_replayed_and_a_skipped_command_can_be_applied(self):
         self.start()
@@ -189,12 +189,12 @@ class Managed(ReplayCase):
         self.lockstep("machine", "upgrade", self.version(2), "--to", self.source, "--confirm", self.nodes.name)
         (after,) = self.propose("add k 1")
         end_backup()
-        crash = int(re.search(rf"(\d+)  {TIME}  crash k 0", self.replay("--until", 1, lines=[".log 100"]))[1])
+        crash = int(re.search(rf"(\d+)  {TIME}  crash k 0", self.replay("--before", 1, lines=[".log 100"]))[1])
         self.assertEqual([change["after"] for change in self.records("change", "--key", "k")], ["1", "2", "4"])
-        self.assertRegex(self.replay("--until", before, lines=[".step 20"]), r"add k 1\n2\n(.*\n)*.*add k 1\n4\n")
+        self.assertRegex(self.replay("--before", before, lines=[".step 20"]), r"add k 1\n2\n(.*\n)*.*add k 1\n4\n")
 
         out = self.replay(
-            "--until",
+            "--before",
             crash,
             code=1,
             lines=[".step", ".back", ".unskip", "? k", "= 1", ".step", ".goto end", "? k", "= 4"],
@@ -206,12 +206,12 @@ class Managed(ReplayCase):
         )
         self.assertIn("2 of 2 expectations held", out)
         self.assertRegex(
-            self.replay("--until", crash, "--gdb", code=1, lines=["continue"]), r"debugged_apply (.*\n)*.*SIGABRT"
+            self.replay("--before", crash, "--gdb", code=1, lines=["continue"]), r"debugged_apply (.*\n)*.*SIGABRT"
         )
 
         self.assertEqual(self.found("different", "--machine", self.version(1)), after)
         self.assertEqual(len(self.records("same", "--machine", self.version(2))), 1)
-        out = self.replay("--machine", self.version(2), "--until", crash, lines=[".unskip", "? k", "= 2"])
+        out = self.replay("--machine", self.version(2), "--before", crash, lines=[".unskip", "? k", "= 2"])
         self.assertRegex(out, r"takes the place of version 1(.*\n)*.*add k 1\n  ran     1\n(.*\n)*  now     2\n")
 
     def test_a_new_build_is_compared_with_all_commands_of_a_running_cluster(self):
@@ -257,13 +257,13 @@ class Sources(ReplayCase):
                 "the log is copied",
             )
         last = self.propose("add k 1")[0]
-        self.assertRegex(self.replay("--until", guilty, code=5), r"before the snapshot.*\n.*backup follow")
+        self.assertRegex(self.replay("--before", guilty, code=5), r"before the snapshot.*\n.*backup follow")
         self.assertIn("already broken in the snapshot", self.replay(code=1))
 
         end_backup()
         self.assertEqual(self.found("broken"), guilty)
         self.assertIn(
-            "2 of 2", self.replay("--until", last, lines=["? k", f"= {count}", f".goto {guilty}", "? k", "= 0"])
+            "2 of 2", self.replay("--before", last, lines=["? k", f"= {count}", f".goto {guilty}", "? k", "= 0"])
         )
         self.assertNotIn("gap", self.replay("--key", "bad"))
         self.assertIn("has no shard 2", self.replay("--shard", 2, code=2))
@@ -294,7 +294,7 @@ class Sources(ReplayCase):
         for corrupt in (lambda: later[-1].write_bytes(b"cut"), lambda: later[0].write_bytes(b"cut"), later[0].unlink):
             corrupt()
             self.assertRegex(
-                self.replay("--until", positions[0] + 1, lines=["? k", "= 1"]), r"corrupt or missing(.*\n)*1 of 1"
+                self.replay("--before", positions[0] + 1, lines=["? k", "= 1"]), r"corrupt or missing(.*\n)*1 of 1"
             )
             self.assertRegex(self.replay(), r"corrupt or missing(.*\n)*.*the invariant holds")
 
@@ -335,11 +335,11 @@ class Sources(ReplayCase):
         os.close(ours)
         os.close(theirs)
         for flags, code, text in [
-            (["--until", "soon"], 2, "neither a position nor a time"),
-            (["--until", 1000], 5, "the last command is"),
+            (["--before", "soon"], 2, "neither a position nor a time"),
+            (["--before", 1000], 5, "the last command is"),
             (["--expect", 1], 2, "give --query"),
             (["--key", "\\"], 2, "the escapes are"),
-            (["--until", 1, "--gdb"], 2, "no command for the state machine"),
+            (["--before", 1, "--gdb"], 2, "no command for the state machine"),
             (["--machine", "counter"], 2, "the log is that of kv"),
         ]:
             self.assertIn(text, self.replay(*flags, code=code))

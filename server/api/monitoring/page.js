@@ -451,7 +451,7 @@ function replayCommand(position) {
   const words = ['lockstep machine replay', /^[\w.:[\]-]+$/.test(client) && client];
   if (overview.application?.shard) words.push(`--shard ${overview.application.shard.number}`);
 
-  return [...words, `--until ${position}`].filter(isShown).join(' ');
+  return [...words, `--before ${position}`].filter(isShown).join(' ');
 }
 
 function callItem({ method, kind, position, last_position, time_ms, count: times, text, spent_us }) {

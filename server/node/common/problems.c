@@ -577,7 +577,7 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "A call that faults is undone, and its client gets an error. The problem ends after a minute "
                          "without a fault, or when another version takes over.",
             .to_do = "`lockstep machine calls` and the dashboard list the faults with their source lines and log "
-                     "positions. Reproduce one with `lockstep machine replay --until POSITION`, and deploy a fix with "
+                     "positions. Reproduce one with `lockstep machine replay --before POSITION`, and deploy a fix with "
                      "`lockstep machine upgrade`.",
         },
     [PROBLEM_QUERIES_DELAY_COMMANDS] =

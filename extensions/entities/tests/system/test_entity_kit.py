@@ -281,11 +281,11 @@ class Replay(ReplayCase):
         )
         (change,) = self.records("change", "--key", "customer/7")
         self.assertIn("ship", change["command"]["payload"])
-        out = self.replay("--until", change["command"]["position"], "--gdb", lines=["continue", "continue"])
+        out = self.replay("--before", change["command"]["position"], "--gdb", lines=["continue", "continue"])
         self.assertRegex(out, r"Breakpoint \d+, order_ship (.*\n)*.*Breakpoint \d+, customer_")
         sandboxed = self.build("sandboxed", settings.SOURCE / "extensions/entities/examples/shop/order.c")
         self.assertIn(
-            "--native", self.replay("--until", change["command"]["position"], "--gdb", "--machine", sandboxed, code=2)
+            "--native", self.replay("--before", change["command"]["position"], "--gdb", "--machine", sandboxed, code=2)
         )
 
 

@@ -38,7 +38,7 @@ class Exceptions(PageCase, Project):
         self.assertEqual(view.images, 0)
         self.assertIn("at fail (throwing.ts:8)", self.machine("calls", "--to", node.client_endpoint))
 
-        replay = re.search(r"replay \S+ --until \d+", fault)[0]
+        replay = re.search(r"replay \S+ --before \d+", fault)[0]
         self.assertIn("at fail (throwing.ts:8)", self.machine(*replay.split(), stdin=".step\n"))
 
 
