@@ -283,7 +283,7 @@ class SmallDisks(DiskCase):
         for file in node.data.glob("somebody-elses-*"):
             file.unlink()
         cluster.start().leader()
-        until(lambda: node.metric("state_quota_bytes") == quota_bytes, settings.timeout(60), node.tail)
+        until(lambda: node.metrics().get("state_quota_bytes") == quota_bytes, settings.timeout(60), node.tail)
 
 
 class SstablesOnSmallDisks(Case):
