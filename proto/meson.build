@@ -82,6 +82,7 @@ proto_sources = files(
   'tls/certificate_make.c',
   'tls/crl.c',
   'tls/certificate_map.c',
+  'tls/pem_file.c',
   'peer/header.c',
   'grpc/grpc.c',
   'grpc/client.c',

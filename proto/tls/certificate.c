@@ -20,8 +20,6 @@
 #include "base/volume.h"
 #include "proto/tls/internal.h"
 
-enum { PEM_BYTES_MAX = 1 << 20 };
-
 static const char scheme[] = "lockstep://";
 
 int tls_explain(char *why, int error, const char *format, ...)
@@ -252,33 +250,24 @@ FILE *pem_open(const char *path, bool is_secret, char *why)
 /* Without a passphrase, OpenSSL would ask at the terminal. */
 static char empty_passphrase[] = "";
 
+static int x509_list_add(void *context, const uint8_t **der, long bytes)
+{
+    struct x509_list *list = context;
+    if (list->count == CERTIFICATES_MAX) return LOCKSTEP_EFULL;
+
+    X509 *x509 = d2i_X509(NULL, der, bytes);
+    if (x509 == NULL) return LOCKSTEP_EINVAL;
+    list->at[list->count++] = x509;
+    return 0;
+}
+
 int x509_list_read(const char *path, struct x509_list *list, char *why)
 {
-    FILE *file = pem_open(path, false, why);
-    if (file == NULL) return LOCKSTEP_EINVAL;
+    static const struct pem_format format = {.label = PEM_STRING_X509, .noun = "certificate", .add = x509_list_add};
 
-    X509 *x509 = PEM_read_X509(file, NULL, NULL, empty_passphrase);
-    while (x509 != NULL && list->count < CERTIFICATES_MAX) {
-        list->at[list->count++] = x509;
-        x509 = PEM_read_X509(file, NULL, NULL, empty_passphrase);
-    }
-    (void)fclose(file);
-
-    if (x509 != NULL) {
-        X509_free(x509);
-        return tls_explain(why, LOCKSTEP_EINVAL, "%s has more than %d certificates; keep only those of this cluster",
-                           path, CERTIFICATES_MAX);
-    }
-
-    /* OpenSSL reports a clean end of file as "no start line". Any other error means a bad certificate. */
-    if (ERR_GET_REASON(ERR_peek_last_error()) != PEM_R_NO_START_LINE)
-        return tls_explain(why, LOCKSTEP_EINVAL, "%s has a corrupt or incomplete certificate; copy the file again",
-                           path);
-    if (list->count == 0)
-        return tls_explain(why, LOCKSTEP_EINVAL, "%s has no certificate; name a PEM file with BEGIN CERTIFICATE", path);
-
-    ERR_clear_error();
-    return 0;
+    int rc = pem_file_read(path, &format, list, why);
+    if (rc != 0 || list->count > 0) return rc;
+    return tls_explain(why, LOCKSTEP_EINVAL, "%s has no certificate; name a PEM file with BEGIN CERTIFICATE", path);
 }
 
 void x509_list_close(struct x509_list *list)

@@ -8,39 +8,28 @@
 #include "base/crc32c.h"
 #include "proto/tls/internal.h"
 
+static int crl_list_add(void *context, const uint8_t **der, long bytes)
+{
+    struct crl_list *list = context;
+    if (list->count == CERTIFICATES_MAX) return LOCKSTEP_EFULL;
+
+    X509_CRL *crl = d2i_X509_CRL(NULL, der, bytes);
+    if (crl == NULL) return LOCKSTEP_EINVAL;
+    list->at[list->count++] = crl;
+    return 0;
+}
+
 int crl_list_read(const char *path, struct crl_list *list, char *why)
 {
-    FILE *file = pem_open(path, false, why);
-    if (file == NULL) return LOCKSTEP_EINVAL;
+    static const struct pem_format format = {
+        .label = PEM_STRING_X509_CRL, .noun = "revocation list", .may_be_der = true, .add = crl_list_add};
 
-    char no_passphrase[] = "";
-    X509_CRL *crl = PEM_read_X509_CRL(file, NULL, NULL, no_passphrase);
-    while (crl != NULL && list->count < CERTIFICATES_MAX) {
-        list->at[list->count++] = crl;
-        crl = PEM_read_X509_CRL(file, NULL, NULL, no_passphrase);
-    }
-
-    /* OpenSSL reports a clean end of file as "no start line". If there was no PEM data at all, try DER. */
-    bool is_whole = ERR_GET_REASON(ERR_peek_last_error()) == PEM_R_NO_START_LINE;
-    if (list->count == 0 && fseek(file, 0, SEEK_SET) == 0) {
-        list->at[0] = d2i_X509_CRL_fp(file, NULL);
-        if (list->at[0] != NULL) list->count = 1;
-    }
-    (void)fclose(file);
-
-    if (crl != NULL) {
-        X509_CRL_free(crl);
-        return tls_explain(why, LOCKSTEP_EINVAL, "%s has more than %d revocation lists; keep one for each CA", path,
-                           CERTIFICATES_MAX);
-    }
-    if (!is_whole || list->count == 0)
-        return tls_explain(why, LOCKSTEP_EINVAL,
-                           "%s is not a complete revocation list; copy the file again, or make it with 'lockstep cert "
-                           "revoke'",
-                           path);
-
-    ERR_clear_error();
-    return 0;
+    int rc = pem_file_read(path, &format, list, why);
+    if (rc != 0 || list->count > 0) return rc;
+    return tls_explain(why, LOCKSTEP_EINVAL,
+                       "%s is not a complete revocation list; copy the file again, or make it with 'lockstep cert "
+                       "revoke'",
+                       path);
 }
 
 void crl_list_close(struct crl_list *list)

@@ -10,6 +10,8 @@
 #include "lockstep/errors.h"
 #include "proto/tls/tls.h"
 
+enum { PEM_BYTES_MAX = 1 << 20 };
+
 /* The certificates of a file. */
 struct x509_list {
     unsigned count;
@@ -44,6 +46,20 @@ const char *tls_library_reason(void);
 /* Open a regular file for reading. Returns NULL after filling `why`. */
 FILE *pem_open(const char *path, bool is_secret, char *why);
 int64_t x509_seconds(const ASN1_TIME *time);
+
+/* What a PEM file contains. */
+struct pem_format {
+    const char *label; /* of its BEGIN lines */
+    const char *noun;
+    bool may_be_der; /* the file may begin with one item in DER form */
+
+    /* Decode one item, append it to the list, and move *der past it. Returns 0, LOCKSTEP_EFULL or LOCKSTEP_EINVAL. */
+    int (*add)(void *list, const uint8_t **der, long bytes);
+};
+
+/* Add every item of a file to the list. Only comments, private keys and their parameters are skipped; anything else
+ * is an error. Returns 0 or LOCKSTEP_EINVAL; close the list in both cases. */
+int pem_file_read(const char *path, const struct pem_format *format, void *list, char *why);
 
 /* These return 0 or LOCKSTEP_EINVAL. The list must be empty before, and closed also after a failure. */
 int x509_list_read(const char *path, struct x509_list *list, char *why);
