@@ -81,6 +81,7 @@ struct call {
     bool half_closed;          /* the last message has arrived */
     bool may_be_applied;       /* an earlier attempt, or an earlier unanswered command, may be in the log */
     bool asks_again;           /* the next command is a retry, which has already been audited */
+    bool watches_dead_letters; /* the audit log has recorded that this watch includes them */
 
     struct retry retry;
     struct audit_entry audit;
@@ -309,10 +310,8 @@ bool admission_hides_event(const struct call *call, struct slice name);
 /* The same for a call of the state machine's service. */
 int admission_check_method(struct call *call);
 
-/* The same for a permission such as `operate`, which some requests need in addition to `read` or `write`. Success is
- * recorded with audit_operation(), which takes the last arguments and may return EFULL (F7). */
-int admission_grant_audited(struct call *call, enum permission permission, const char *noun, const uint8_t *request,
-                            size_t bytes);
+/* The same for a permission such as `operate`, through admission_use_permission(), which may return EFULL (F7). */
+int admission_grant_audited(struct call *call, enum permission permission, const char *noun, struct slice request);
 
 /* The functions of struct port_owner. */
 void admission_call_review(struct call *call, void *unused);

@@ -67,28 +67,29 @@ static int admission_require_permission(struct call *call, enum permission permi
     return admission_deny_request(call, access_permission_name(permission), "");
 }
 
-int admission_grant_audited(struct call *call, enum permission permission, const char *noun, const uint8_t *request,
-                            size_t bytes)
+int admission_grant_audited(struct call *call, enum permission permission, const char *noun, struct slice request)
 {
-    if (admission_require_permission(call, permission) != 0) return LOCKSTEP_EDENIED;
-
     static const struct admission_denial too_long = {
         GRPC_PERMISSION_DENIED, "this operator's request is too long for the audit log; send at most 256 KiB"};
 
     /* A server-side retry passes through here again, but the audit log already has the first attempt. */
-    int rc = call->asks_again ? 0 : audit_operation(call->connection, call->path, noun, request, bytes);
+    if (call->asks_again) return admission_require_permission(call, permission);
+
+    int rc = admission_use_permission(call->connection, permission, call->path, noun, request);
+    if (rc == LOCKSTEP_EDENIED) return admission_deny_request(call, access_permission_name(permission), "");
     return rc == LOCKSTEP_ETOOBIG ? admission_denial_keep(call, too_long) : rc;
 }
 
 /* Check a method's additional permission, and record the request as JSON in the audit log (F7). */
-static int admission_grant_method(struct call *call, const struct pb_method *method, struct slice request)
+static int admission_grant_method(struct call *call, const struct pb_method *method, enum permission permission,
+                                  struct slice request)
 {
     struct buffer *text = &call->connection->api->methods.scratch;
     struct json json = json_to_buffer(text);
     union pb_any message;
 
     /* A relay's requests are routine and not audited, except for Fence, which takes a shard out of service. */
-    if (method->permission == PERMISSION_SHARD && pb_method_kind(method) != KIND_FENCE)
+    if (permission == PERMISSION_SHARD && pb_method_kind(method) != KIND_FENCE)
         return admission_require_permission(call, PERMISSION_SHARD);
 
     if (!pb_read_as(method->request, request, &message)) return LOCKSTEP_EINVAL;
@@ -105,7 +106,7 @@ static int admission_grant_method(struct call *call, const struct pb_method *met
     if (text->incomplete) return LOCKSTEP_EFULL;
 
     const char *noun = method->is_query ? "query" : "command";
-    return admission_grant_audited(call, method->permission, noun, buffer_bytes(text), buffer_count(text) - 1);
+    return admission_grant_audited(call, permission, noun, slice_of_bytes(buffer_bytes(text), buffer_count(text) - 1));
 }
 
 /* Two queries need no `read`: a writer may await a deferred reply, and every client needs the shard map. */
@@ -123,11 +124,24 @@ static bool admission_lets_writer_read(const struct call *call, uint32_t kind, s
 /* A queue's jobs are shown to operators, and to clients that could take them anyway (F13). */
 static int admission_check_job_contents(struct call *call, struct slice request)
 {
-    if ((admission_unlimited_permissions(call->connection) & (PERMISSION_OPERATE | PERMISSION_WRITE)) != 0) return 0;
-    if ((admission_permissions(call->connection) & PERMISSION_WRITE) != 0)
+    const unsigned permissions = admission_permissions(call->connection);
+    if ((permissions & PERMISSION_OPERATE) != 0)
+        return admission_grant_method(call, pb_method_of(KIND_LIST_JOBS), PERMISSION_OPERATE, request);
+    if ((permissions & PERMISSION_WRITE) != 0)
         return admission_check_scope(call, PERMISSION_WRITE, target_of_request(KIND_LIST_JOBS, request));
 
     return admission_deny_request(call, access_permission_name(PERMISSION_OPERATE), ", and is no worker of this queue");
+}
+
+/* Check the request of a client that has `read` or `write` only in a limited form, or not at all (F10). */
+static int admission_check_limited(struct call *call, uint32_t kind, struct slice request, enum permission permission)
+{
+    const struct pb_method *method = pb_method_of(kind);
+
+    /* Administrative methods affect the whole state, so no limited permission covers them. */
+    struct target target = target_of_request(kind, request);
+    if (method != NULL && method->permission != 0) target.kind = TARGET_STATE;
+    return admission_lets_writer_read(call, kind, target) ? 0 : admission_check_scope(call, permission, target);
 }
 
 int admission_check_request(struct call *call, uint32_t kind, struct slice request, bool is_query)
@@ -143,17 +157,16 @@ int admission_check_request(struct call *call, uint32_t kind, struct slice reque
         return admission_require_permission(call, PERMISSION_BACKUP);
     }
 
-    int rc = method != NULL && method->permission != 0 ? admission_grant_method(call, method, request) : 0;
-    if (kind == KIND_LIST_JOBS) rc = admission_check_job_contents(call, request);
-
     /* Remember which permission the call relies on, for the recheck after a reload (F5). */
     if (kind != KIND_AWAIT_REPLY && kind != KIND_GET_MAP) call->permission = permission;
-    if (rc != 0 || (call->unlimited_permissions & permission) != 0) return rc;
 
-    /* Administrative methods affect the whole state, so no limited permission covers them. */
-    struct target target = target_of_request(kind, request);
-    if (method != NULL && method->permission != 0) target.kind = TARGET_STATE;
-    return admission_lets_writer_read(call, kind, target) ? 0 : admission_check_scope(call, permission, target);
+    const bool is_unlimited = (call->unlimited_permissions & permission) != 0;
+    int rc = is_unlimited ? 0 : admission_check_limited(call, kind, request, permission);
+    if (rc != 0 || method == NULL) return rc;
+
+    /* The additional permission comes last, so that the audit log never shows a denied request as if it had run. */
+    if (kind == KIND_LIST_JOBS) return admission_check_job_contents(call, request);
+    return method->permission != 0 ? admission_grant_method(call, method, method->permission, request) : 0;
 }
 
 int admission_check_command(struct call *call, const struct pb_propose_request *request)
@@ -179,26 +192,46 @@ int admission_check_method(struct call *call)
     return admission_deny_request(call, limited, "");
 }
 
+/* A plain state machine has no dead letters, and may use any name for its own events. */
+static bool admission_machine_has_dead_letters(const struct call *call)
+{
+    return node_machine_kind_of(call->connection->api->node) != NODE_MACHINE_PLAIN;
+}
+
 bool admission_hides_event(const struct call *call, struct slice name)
 {
-    if (!slice_is(name, EVENT_DEAD_LETTER)) return false;
+    if (!slice_is(name, EVENT_DEAD_LETTER) || !admission_machine_has_dead_letters(call)) return false;
+    return !call->watches_dead_letters || (admission_permissions(call->connection) & PERMISSION_OPERATE) == 0;
+}
 
-    /* A plain state machine has no dead letters, and may use any name for its own events. */
-    const struct connection *connection = call->connection;
-    if (node_machine_kind_of(connection->api->node) == NODE_MACHINE_PLAIN) return false;
-    return (admission_permissions(connection) & PERMISSION_OPERATE) == 0;
+/* Let an operator's watch include dead letters if its prefix matches them, and record that once (F7, F13). */
+static int admission_grant_dead_letters(struct call *call, struct slice prefix, bool is_exact)
+{
+    const struct slice name = slice_of(EVENT_DEAD_LETTER);
+    const bool is_by_name = slice_equals(prefix, name);
+    const bool is_by_prefix = !is_exact && prefix.size < name.size && memcmp(prefix.data, name.data, prefix.size) == 0;
+    if (!(is_by_name || is_by_prefix) || !admission_machine_has_dead_letters(call)) return 0;
+
+    /* Other clients get the remaining events. A watch by name is denied, because it would wait in vain. */
+    const bool is_operator = (admission_permissions(call->connection) & PERMISSION_OPERATE) != 0;
+    if (is_operator ? call->watches_dead_letters : !is_by_name) return 0;
+
+    int rc = admission_grant_audited(call, PERMISSION_OPERATE, "query", slice_of("watch " EVENT_DEAD_LETTER));
+    call->watches_dead_letters = rc == 0;
+    return rc;
 }
 
 int admission_check_watch(struct call *call, const struct history_cursor *cursor)
 {
-    /* Deny a watch that asks for hidden events by name. It would otherwise wait in vain. */
-    const struct slice prefix = slice_of_bytes(cursor->prefix.bytes, cursor->prefix.count);
-    if (!cursor->commands && admission_hides_event(call, prefix))
-        return admission_deny_request(call, access_permission_name(PERMISSION_OPERATE), "");
+    if (cursor->commands) {
+        if ((call->unlimited_permissions & PERMISSION_TAIL) != 0) return 0;
+        return admission_deny_request(call, access_permission_name(PERMISSION_TAIL), "");
+    }
 
-    if ((call->unlimited_permissions & (cursor->commands ? PERMISSION_TAIL : PERMISSION_READ)) != 0) return 0;
-    if (cursor->commands) return admission_deny_request(call, access_permission_name(PERMISSION_TAIL), "");
-    return admission_check_scope(call, PERMISSION_READ, target_of_events(prefix, cursor->exact));
+    const struct slice prefix = slice_of_bytes(cursor->prefix.bytes, cursor->prefix.count);
+    const bool is_unlimited = (call->unlimited_permissions & PERMISSION_READ) != 0;
+    int rc = is_unlimited ? 0 : admission_check_scope(call, PERMISSION_READ, target_of_events(prefix, cursor->exact));
+    return rc != 0 ? rc : admission_grant_dead_letters(call, prefix, cursor->exact);
 }
 
 /* End an open call that has lost its permission (F5). Commands may already be in the log, so no "not-appended"

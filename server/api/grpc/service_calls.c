@@ -280,7 +280,8 @@ static int service_call_propose(struct service_call *service_call, const struct 
     if (method != NULL) service_call->needs_operate = method->needs_operate;
 
     /* The audit line names only the method, because the request may contain secrets. */
-    int rc = service_call->needs_operate ? admission_grant_audited(call, PERMISSION_OPERATE, "command", NULL, 0) : 0;
+    int rc =
+        service_call->needs_operate ? admission_grant_audited(call, PERMISSION_OPERATE, "command", slice_of("")) : 0;
     if (rc != 0) return rc;
     call->asks_again = service_call->needs_operate; /* do not audit a retry of this command again */
 

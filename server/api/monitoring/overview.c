@@ -623,8 +623,8 @@ static bool view_grant_fault_texts(struct connection *reader, const struct lates
     if ((admission_unlimited_permissions(reader) & needed) != needed) return false;
     if (faults->count == 0 || reader->has_read_faults) return true;
 
-    static const uint8_t subject[] = "fault texts";
-    const int rc = audit_operation(reader, rpc_path(RPC_OVERVIEW), "query", subject, sizeof subject - 1);
+    const int rc =
+        admission_use_permission(reader, PERMISSION_OPERATE, rpc_path(RPC_OVERVIEW), "query", slice_of("fault texts"));
     reader->has_read_faults = rc == 0;
     return reader->has_read_faults;
 }

@@ -183,6 +183,13 @@ unsigned admission_permissions(const struct connection *connection)
     return unlimited | (admission_row(connection)->limited_permissions & admission_ceiling(connection));
 }
 
+int admission_use_permission(const struct connection *connection, enum permission permission, const char *path,
+                             const char *noun, struct slice request)
+{
+    if ((admission_unlimited_permissions(connection) & permission) == 0) return LOCKSTEP_EDENIED;
+    return audit_operation(connection, path, noun, (const uint8_t *)request.data, request.size);
+}
+
 struct admission_denial admission_deny_named(struct connection *connection, const char *path, const char *word,
                                              const char *reason)
 {

@@ -55,6 +55,12 @@ void admission_leave(struct connection *connection);
 /* The connection's current set of permissions, including those that are limited to types, queues or methods. */
 unsigned admission_permissions(const struct connection *connection);
 
+/* Check a permission such as `operate`, which some requests need in addition to `read` or `write`, and record its use
+ * (F7). Call this after all other checks, because the record says that the request was allowed to run.
+ * Returns 0; EDENIED, which is not recorded; or an error of audit_operation(), which takes the other arguments. */
+int admission_use_permission(const struct connection *connection, enum permission permission, const char *path,
+                             const char *noun, struct slice request);
+
 /* Record that the connection lacks the permission for this path, and return the answer for the client. */
 struct admission_denial admission_deny(struct connection *connection, const char *path, enum permission permission);
 

@@ -645,6 +645,51 @@ TEST_LOOP(only_an_operator_receives_dead_letters_as_events, 0, 2) /* F13 */
                             is_operator ? NULL : "operate");
 }
 
+TEST(an_operators_listing_of_jobs_is_recorded_and_a_workers_is_not) /* F7 */
+{
+    struct client *client = client_open(&rig, 0);
+    ann.permissions = PERMISSION_READ | PERMISSION_WRITE;
+    expect_lack_or_response(call_with_kind(client, 0, RPC_QUERY, KIND_LIST_JOBS, "pay"), NULL);
+    ck_assert_uint_eq(lines_with("audit.log", "ListJobs"), 0);
+
+    ann.permissions = PERMISSION_READ | PERMISSION_OPERATE;
+    expect_lack_or_response(call_with_kind(client, 0, RPC_QUERY, KIND_LIST_JOBS, "pay"), NULL);
+    ck_assert_uint_eq(lines_with("audit.log", "ListJobs {\\\"queue\\\":\\\"pay\\\""), 1);
+}
+
+TEST(a_watch_that_includes_dead_letters_is_recorded_once) /* F7 */
+{
+    struct client *client = client_open(&rig, 0);
+    ann.permissions = PERMISSION_READ;
+    const struct client_call *promoted = call_with_text(client, 0, RPC_WATCH, "", "");
+    ann.permissions = PERMISSION_READ | PERMISSION_OPERATE;
+    call_with_text(client, 1, RPC_WATCH, "order/", "");
+    ck_assert_uint_eq(lines_with("audit.log", "watch " EVENT_DEAD_LETTER), 0);
+
+    call_with_text(client, 2, RPC_WATCH, EVENT_DEAD_LETTER, "");
+    call_with_text(client, 3, RPC_WATCH, ".", "");
+    ck_assert_uint_eq(lines_with("audit.log", "watch " EVENT_DEAD_LETTER), 2);
+
+    table.generation++;
+    rig_wait(&rig, 1500);
+    ck_assert_uint_eq(lines_with("audit.log", "watch " EVENT_DEAD_LETTER), 3);
+    ck_assert_uint_eq(promoted->ends, 0);
+}
+
+TEST(a_denied_operators_request_is_recorded_only_as_a_denial) /* F7 */
+{
+    struct client *client = client_open(&rig, 0);
+    limit_ann();
+    ann.permissions = PERMISSION_OPERATE;
+
+    expect_lack(call_and_answer(client, 0, pb_method_of(KIND_SET_LIMITS)->path, slice_of("")), "write");
+    expect_lack(call_and_answer(client, 0, pb_method_of(KIND_LIST_KEYS)->path, slice_of("")), "read");
+    expect_lack(call_with_kind(client, 0, RPC_QUERY, KIND_LIST_JOBS, "other"), "work:other");
+    expect_lack(call_with_text(client, 1, RPC_WATCH, EVENT_DEAD_LETTER, ""), "read");
+    ck_assert_uint_eq(lines_with("refusals.log", "PERMISSION_DENIED"), 4);
+    ck_assert_uint_eq(lines_with("audit.log", "ann"), 0);
+}
+
 TEST(watching_commands_and_watching_events_are_two_permissions) /* F3 */
 {
     struct client *client = client_open(&rig, 0);
