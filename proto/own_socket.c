@@ -5,12 +5,9 @@
  * certificates. The socket has the abstract name "lockstep/client/HOST:PORT". Abstract names have no file
  * permissions, so another user could bind the name first. A client therefore checks that the listener is the
  * expected user, which can be the owner of the TCP port.
- * Source: unix(7): abstract names, SO_PEERCRED; sock_diag(7). */
+ * Source: unix(7): abstract names, SO_PEERCRED. */
 #include "proto/own_socket.h"
 
-#include <linux/inet_diag.h>
-#include <linux/netlink.h>
-#include <linux/sock_diag.h>
 #include <netdb.h>
 #include <netinet/in.h>
 #include <stdbool.h>
@@ -22,6 +19,7 @@
 #include <unistd.h>
 
 #include "base/fds.h"
+#include "proto/socket_owner.h"
 
 struct numeric_address {
     char host[64], port[8];
@@ -77,42 +75,6 @@ static bool address_is_of_this_host(const struct sockaddr *address, socklen_t ad
     return is_known && strcmp(text.host, host) == 0;
 }
 
-/* Ask the kernel for the owner of the listening socket that a TCP connection to this local address would reach. */
-static bool listener_owner_find(const struct sockaddr *address, uid_t *ret)
-{
-    struct {
-        struct nlmsghdr head;
-        struct inet_diag_req_v2 body;
-    } request = {.head = {.nlmsg_len = sizeof request, .nlmsg_type = SOCK_DIAG_BY_FAMILY, .nlmsg_flags = NLM_F_REQUEST},
-                 .body = {.sdiag_family = (uint8_t)address->sa_family,
-                          .sdiag_protocol = IPPROTO_TCP,
-                          .id.idiag_cookie = {INET_DIAG_NOCOOKIE, INET_DIAG_NOCOOKIE}}};
-    struct {
-        struct nlmsghdr head;
-        struct inet_diag_msg body;
-    } answer;
-
-    const struct sockaddr_in *v4 = (const void *)address;
-    const struct sockaddr_in6 *v6 = (const void *)address;
-    if (address->sa_family == AF_INET) {
-        request.body.id.idiag_sport = v4->sin_port;
-        request.body.id.idiag_src[0] = v4->sin_addr.s_addr;
-    } else {
-        request.body.id.idiag_sport = v6->sin6_port;
-        memcpy(request.body.id.idiag_src, &v6->sin6_addr, sizeof v6->sin6_addr);
-    }
-
-    int fd = socket(AF_NETLINK, SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC, NETLINK_SOCK_DIAG);
-    if (fd < 0) return false;
-    bool is_found = send(fd, &request, sizeof request, 0) == sizeof request && /* the kernel answers within send() */
-                    recv(fd, &answer, sizeof answer, 0) == sizeof answer &&
-                    answer.head.nlmsg_type == SOCK_DIAG_BY_FAMILY;
-    (void)close(fd);
-
-    if (is_found) *ret = answer.body.idiag_uid;
-    return is_found;
-}
-
 /* Connect, and check the listener's user, because another user may have taken the name. */
 static int own_socket_dial_name(const char *host, const char *port, uid_t user)
 {
@@ -131,7 +93,7 @@ int own_socket_dial(const struct sockaddr *address, socklen_t address_bytes, uid
     bool is_here = address_is_of_this_host(address, address_bytes, text.host);
 
     /* If the port's owner cannot be determined, trust only our own user. */
-    if (user == OWN_SOCKET_PORT_OWNER && !(is_here && listener_owner_find(address, &user))) user = geteuid();
+    if (user == OWN_SOCKET_PORT_OWNER && !(is_here && socket_owner_of_listener(address, &user) == 0)) user = geteuid();
 
     int fd = own_socket_dial_name(text.host, text.port, user);
     if (fd >= 0 || !is_here) return fd;

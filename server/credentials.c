@@ -255,14 +255,15 @@ void credentials_refusals(const struct credentials *credentials, char ret[NODE_R
     }
 }
 
-/* Without TLS, every port must be bound to loopback, unless `insecure` is set (TL5). */
+/* Without TLS, every port must be bound to loopback, and the kernel must name the users who connect, unless `insecure`
+ * is set (TL5). */
 static int credentials_check_exposure(const struct server_options *o, char *why, size_t why_capacity)
 {
     /* Find the first listen address that is not loopback, if there is one. */
     const char *address = o->listen_client;
     if (tcp_address_is_loopback(address)) address = o->listen_peer;
     if (tcp_address_is_loopback(address) && o->listen_monitor[0] != 0) address = o->listen_monitor;
-    if (o->insecure || tcp_address_is_loopback(address)) return 0;
+    if (o->insecure || tcp_address_is_loopback(address)) return local_users_probe(&o->users, why, why_capacity);
 
     return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                      "%s is not a loopback address, and without TLS anybody who reaches it %s the cluster; add [tls] "

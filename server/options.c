@@ -24,6 +24,7 @@
 
 #include "base/assert.h"
 #include "base/config.h"
+#include "base/slice.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "server/system.h"
@@ -33,6 +34,7 @@ enum kind {
     KIND_TEXT,
     KIND_NAME,
     KIND_ADDRESS,
+    KIND_LIST, /* stored as a text with commas */
     KIND_LEVEL,
     KIND_BYTES,
     KIND_DURATION,
@@ -51,6 +53,7 @@ static const struct {
     const char *form;
     bool (*parse)(const char *text, uint64_t *ret); /* of a number */
 } kinds[] = {
+    [KIND_LIST] = {.form = "a list of strings, such as [\"one\", \"two\"]"},
     [KIND_BYTES] = {.form = TEXT_BYTES_FORM, .parse = text_parse_bytes},
     [KIND_DURATION] = {.form = TEXT_DURATION_FORM, .parse = text_parse_duration},
     [KIND_COUNT] = {.form = "a whole number, such as 10000", .parse = text_parse_u64},
@@ -97,6 +100,14 @@ static const struct setting settings[] = {
     {"insecure", KIND_SWITCH, FIELD(insecure), 0, 1, "false",
      "Allows listening on non-loopback addresses without [tls]. Anyone who can reach these addresses then controls the "
      "cluster."},
+    {"allow_users", KIND_LIST, FIELD(allow_users), 0, 0, "",
+     "A list of the users of this host, by name or id, that may use a node with neither [tls] nor insecure, besides "
+     "root and the node's user. All others can only monitor the node. \"*\" admits every user. In a flag or a "
+     "variable, separate the users with commas."},
+    {"allow_hosts", KIND_LIST, FIELD(allow_hosts), 0, 0, "",
+     "A list of the host names by which plaintext HTTP clients and browsers may address a node, besides IP addresses, "
+     "local names and the names of the members. This prevents DNS rebinding. A name may contain the wildcard *. In a "
+     "flag or a variable, separate the names with commas."},
     {"check_file_modes", KIND_SWITCH, FIELD(checks_file_modes), 0, 1, "true",
      "Checks file permissions, and rejects a data directory or plugin that other users can write, and a private key "
      "that they can read. Disable this only for volumes that no other user can access."},
@@ -299,7 +310,8 @@ static struct source source_in_file(struct config_place place)
 
 static bool setting_is_text(const struct setting *setting)
 {
-    return setting->kind == KIND_TEXT || setting->kind == KIND_NAME || setting->kind == KIND_ADDRESS;
+    return setting->kind == KIND_TEXT || setting->kind == KIND_NAME || setting->kind == KIND_ADDRESS ||
+           setting->kind == KIND_LIST;
 }
 
 static bool setting_is_number(const struct setting *setting)
@@ -389,6 +401,24 @@ static int choice_store(struct reader *reader, const struct source *source, cons
     return complain(reader, source, "%s is \"%s\"; write %s", setting->key, text, kinds[setting->kind].form);
 }
 
+/* Store a comma-separated list, without the spaces around its items. */
+static int list_store(struct reader *reader, const struct source *source, const struct setting *setting,
+                      const char *text, char *to)
+{
+    int rc = text_store(reader, source, setting->key, text, to, setting->field_bytes);
+    if (rc != 0) return rc;
+
+    to[0] = 0;
+    for (struct slice rest = slice_of(text); rest.size > 0;) {
+        struct slice item = slice_split(&rest, ',');
+        while (slice_take(&item, " ")) continue;
+        while (item.size > 0 && item.data[item.size - 1] == ' ') item.size--;
+
+        if (item.size > 0) text_append(to, setting->field_bytes, "%s%.*s", to[0] != 0 ? "," : "", SLICE_WHOLE(item));
+    }
+    return 0;
+}
+
 /* Parse, validate and store the value of a setting, replacing any value of lower precedence. */
 static int setting_apply(struct reader *reader, unsigned number, const char *text, struct source source)
 {
@@ -397,6 +427,7 @@ static int setting_apply(struct reader *reader, unsigned number, const char *tex
     reader->sources[number] = source;
 
     if (setting_is_number(setting)) return number_store(reader, &source, setting, text, to);
+    if (setting->kind == KIND_LIST) return list_store(reader, &source, setting, text, to);
     if (!setting_is_text(setting)) return choice_store(reader, &source, setting, text, to);
 
     if (setting->kind == KIND_NAME && !text_is_name(text))
@@ -459,12 +490,32 @@ static size_t keys_of(const char *table, const char *ret[SETTINGS])
     return count;
 }
 
+/* Join the strings of a TOML array with commas, as a flag would have them. */
+static int array_apply(struct reader *reader, unsigned number, const struct config_value *array)
+{
+    const struct setting *setting = &settings[number];
+    const struct source source = source_in_file(array->place);
+    if (array->type != CONFIG_ARRAY)
+        return complain(reader, &source, "%s is %s; write %s", setting->key, config_type_name(array->type),
+                        kinds[KIND_LIST].form);
+
+    char text[2 * 4096] = ""; /* longer than any field, so that a truncated list is rejected */
+    for (const struct config_value *item = array->as.children.first; item != NULL; item = item->next) {
+        if (item->type != CONFIG_STRING)
+            return complain(reader, &source, "%s contains %s; write %s", setting->key, config_type_name(item->type),
+                            kinds[KIND_LIST].form);
+        text_append(text, sizeof text, "%s,", item->as.string.data);
+    }
+    return setting_apply(reader, number, text, source);
+}
+
 /* Check the TOML type, and convert the value to text, so that the file, the environment and flags share one parser. */
 static int value_apply(struct reader *reader, unsigned number, const struct config_value *value)
 {
     const struct setting *setting = &settings[number];
     char digits[32];
     const char *text = digits;
+    if (setting->kind == KIND_LIST) return array_apply(reader, number, value);
 
     if (setting->kind == KIND_COUNT && value->type == CONFIG_INTEGER) {
         (void)snprintf(digits, sizeof digits, "%lld", (long long)value->as.integer);
@@ -906,6 +957,42 @@ static int tls_options_finish(struct reader *reader)
     return text_store(reader, &reader->sources[SETTING(tls.ca)], "tls.crl", beside, tls->crl, sizeof tls->crl);
 }
 
+/* --- access without TLS --- */
+
+/* Look up the users of allow_users. Only a node that is limited to loopback addresses can know its clients' users. */
+static int allowed_users_read(struct reader *reader)
+{
+    struct server_options *o = reader->options;
+    const struct source *source = &reader->sources[SETTING(allow_users)];
+
+    if (o->tls.on || o->insecure) {
+        o->users.admits_all = true;
+        if (o->allow_users[0] == 0) return 0;
+        return complain(reader, source, "allow_users has no effect with %s; remove one of them",
+                        o->tls.on ? "[tls]" : "insecure");
+    }
+
+    char why[SERVER_WHY_BYTES_MAX];
+    if (local_users_read(o->allow_users, &o->users, why, sizeof why) == 0) return 0;
+    return complain(reader, source, "%s", why);
+}
+
+/* Reject a URL or an address in allow_hosts, which would never match. */
+static int allowed_hosts_check(struct reader *reader)
+{
+    static const char letters[] = "*-.0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz";
+
+    for (struct slice rest = slice_of(reader->options->allow_hosts); rest.size > 0;) {
+        const struct slice name = slice_split(&rest, ',');
+        if (strspn(name.data, letters) == name.size && name.data[0] != '.') continue;
+        return complain(reader, &reader->sources[SETTING(allow_hosts)],
+                        "allow_hosts has \"%.*s\"; write a host name without a port, such as \"db.example.org\" or "
+                        "\"*.example.org\"",
+                        SLICE_WHOLE(name));
+    }
+    return 0;
+}
+
 /* --- displaying the settings --- */
 
 static struct server_origin origin_of(const struct source *source)
@@ -1093,6 +1180,8 @@ int server_options_read(const char *path, const char *node_name, const struct se
     if (rc == 0) rc = data_default_apply(&reader);
     if (rc == 0) rc = paths_resolve(&reader, path);
     if (rc == 0) rc = tls_options_finish(&reader);
+    if (rc == 0) rc = allowed_users_read(&reader);
+    if (rc == 0) rc = allowed_hosts_check(&reader);
     if (rc != 0) goto out;
 
     /* A loopback-only node sees all clients at one address, so they would all share one quota. */

@@ -6,6 +6,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "proto/local_users.h"
 #include "proto/tls/tls.h"
 #include "server/node/node.h"
 #include "storage/backup/restore.h"
@@ -48,6 +49,9 @@ struct server_options {
     bool confines;          /* sandbox the state machine (X12); server_run() derives node.confinement */
     bool checks_file_modes; /* reject files and directories that other users can write (F15) */
     bool insecure;          /* any address may be bound without TLS (TL5) */
+
+    char allow_hosts[4096], allow_users[4096]; /* separated by commas */
+    struct local_users users;                  /* from allow_users; admits all with [tls] or `insecure` */
 
     char listen_client[NODE_ADDRESS_BYTES_MAX];
     char listen_peer[NODE_ADDRESS_BYTES_MAX];

@@ -57,6 +57,9 @@ END
 run() {
     export QEMU_LD_PREFIX=$sysroot
 
+    # qemu does not pass sock_diag on to the kernel, so a node cannot tell the users of its clients.
+    export LOCKSTEP_ALLOW_USERS='*'
+
     # qemu 7 cannot create a shared mapping larger than the host's memory. A node sizes LMDB's map by this limit.
     ulimit -v $((16 << 20))
 

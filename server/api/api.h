@@ -19,6 +19,7 @@
 
 #include "base/buffer.h"
 #include "lockstep/client.h"
+#include "proto/local_users.h"
 #include "proto/tls/tls.h"
 #include "server/api/port/access.h"
 #include "server/node/node.h"
@@ -58,6 +59,10 @@ struct api_options {
     const struct tls_policy *tls;
     const struct access *access;
     const char *audit_folder; /* NULL: no audit log */
+
+    /* Both outlive the API server. */
+    const struct local_users *users; /* other users of the host may only monitor (TL5); NULL: all are admitted */
+    const char *allowed_hosts;       /* the setting allow_hosts, separated by commas; may be NULL */
 
     /* Write a support bundle file without blocking. Returns false if the client should retry. NULL: the files stay
      * empty. */

@@ -44,6 +44,7 @@ lib_api = static_library(
   'grpc/sessions.c',
   'grpc/stream.c',
   'grpc/watch.c',
+  'http/hosts.c',
   'http/http_calls.c',
   'http/http_entities.c',
   'http/json_thread.c',

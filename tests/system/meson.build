@@ -102,6 +102,7 @@ system_tests = {
   'metrics': ['metrics', 'Values', 'Scraped'],
   'metrics_rules': ['metrics', 'Rules'],
   'migrations': ['migrations'],
+  'local_users': ['local_users'],
   'node_package': ['node_package'],
   'offline': ['offline'],
   'page': ['page', 'Outages', 'Calls'],

@@ -78,6 +78,11 @@ class Compose(Case):
             endpoint = f"{self.network.address(name)}:{port}"
             self.assertEqual(self.lockstep("query", "get", "greeting", "--to", endpoint), "hello")
 
+            # A browser on the host gets the state, but not on behalf of a web site that points its name at the port.
+            for host, expected in (("localhost", "hello"), (name, "hello"), ("www.example.org", "allow_hosts")):
+                curl = ["curl", "-sS", "--noproxy", "*", "-H", f"Host: {host}", f"http://{endpoint}/v1/state/keys"]
+                self.assertIn(expected, process.run(curl, settings.timeout(60))[1])
+
 
 if __name__ == "__main__":
     network.enter()

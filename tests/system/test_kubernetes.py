@@ -89,6 +89,12 @@ class Rendered(Case):
         )
         self.assertRegex(out[1] + out[2], r"certificates +(ok|warning)")
 
+    def test_plaintext_http_may_use_the_names_of_the_services_and_of_allow_hosts(self):
+        objects = self.render("certificates.mode=none", {"allowHosts": ["db.example.org"]})
+        variables = objects["StatefulSet", "demo"]["spec"]["template"]["spec"]["containers"][0]["env"]
+        (hosts,) = (variable["value"] for variable in variables if variable["name"] == "LOCKSTEP_ALLOW_HOSTS")
+        self.assertEqual(hosts, "demo-client.default,*.default.svc,*.default.svc.cluster.local,db.example.org")
+
     def test_nodes_are_spread_over_zones(self):
         self.assertIn("ScheduleAnyway", str(self.render("nodes=3")))
         self.assertIn("DoNotSchedule", str(self.render("zoneSpread=required")))

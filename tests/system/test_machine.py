@@ -848,6 +848,7 @@ class OtherUsers(BankCase):
         overflow = int(pathlib.Path("/proc/sys/kernel/overflowuid").read_text())
         node = self.nodes["n1"]
         node.prefix += ("unshare", f"--map-user={overflow}")
+        node.environment.update(LOCKSTEP_ALLOW_USERS="*")  # otherwise such a node does not start
         self.nodes.start().settled()
         with socket.socket(socket.AF_UNIX) as own, contextlib.suppress(ConnectionError):
             own.connect(f"\0lockstep/client/{node.client_endpoint}")

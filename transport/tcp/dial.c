@@ -425,6 +425,24 @@ static void attempt_take_over(struct peer *peer)
     if (!tcp_connection_send(peer->out, count, sizeof count)) out_broke(peer);
 }
 
+/* Any user can listen on the loopback port of a stopped member, and must not receive the log there (TL5). A socket has
+ * an owner only while it is accepted and open, so call this when the peer has accepted our handshake. Returns false if
+ * the attempt has failed. */
+static bool attempt_check_user(struct peer *peer)
+{
+    struct tcp *tcp = peer->tcp;
+    const bool is_loopback_v4 = IN6_IS_ADDR_V4MAPPED(&peer->host) && peer->host.s6_addr[12] == IN_LOOPBACKNET;
+    if (!is_loopback_v4 && !IN6_IS_ADDR_LOOPBACK(&peer->host)) return true;
+
+    const struct local_user user = local_users_check(tcp->users, peer->attempt->socket.fd);
+    if (user.kind == LOCAL_USER_ADMITTED) return true;
+
+    const struct local_user_text why = local_user_explain(user);
+    tcp_complain(tcp, &tcp->about_peers, "%s at %s is rejected: %s", peer->name, peer->address, why.text);
+    attempt_fail(peer, "%s", why.text);
+    return false;
+}
+
 /* Read the peer's handshake reply, and act on it once it is complete. */
 static void attempt_read_reply(struct peer *peer)
 {
@@ -445,6 +463,8 @@ static void attempt_read_reply(struct peer *peer)
         reply.code = owner->handshake_check(owner->context, &(unsigned){peer->number}, &reply.handshake, reply.reason);
         rc = 0;
     }
+
+    if (rc == 0 && reply.accepted && !attempt_check_user(peer)) return;
 
     if (rc != 0)
         attempt_fail_with(peer, rc);

@@ -130,6 +130,7 @@ struct tcp {
 
     const struct tls_policy *tls; /* NULL without [tls] */
     uint64_t look_ms;             /* when to look at the certificates of all connections; UINT64_MAX = never */
+    const struct local_users *users;
     struct tcp_reporter reporter;
     struct complaints about_peers, about_unidentified;
 

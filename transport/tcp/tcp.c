@@ -603,6 +603,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
     tcp->handshake = options->handshake;
     tcp->self = options->self;
     tcp->tls = options->tls;
+    tcp->users = options->users;
     tcp->look_ms = options->tls != NULL ? 0 : UINT64_MAX;
     tcp->reporter = options->reporter;
     tcp->queued_bytes_max = options->queued_bytes_max;

@@ -5,10 +5,11 @@
 
 #include <uv.h>
 
+#include "proto/local_users.h"
 #include "proto/tls/tls.h"
 #include "transport/transport.h"
 
-/* Receives the reasons why TLS failed. */
+/* Receives the reasons why TLS failed, or why a user was rejected. */
 struct tcp_reporter {
     void *context;
     void (*log)(void *context, const char *text);
@@ -31,6 +32,8 @@ struct tcp_options {
     uint64_t queued_bytes_max; /* limit on the bytes of entries queued for one peer */
     /* NULL without [tls]. Outlives the transport, and a reload changes the content. */
     const struct tls_policy *tls;
+    /* The users whose processes may be peers (TL5); NULL = all. Outlives the transport. */
+    const struct local_users *users;
     struct tcp_reporter reporter;
 };
 

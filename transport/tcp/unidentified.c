@@ -10,6 +10,7 @@
  * of the cluster secret that members put in their first packet. The pass gives only priority, not authentication. */
 #include <errno.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #include "base/assert.h"
 #include "transport/tcp/internal.h"
@@ -96,8 +97,26 @@ static void unidentified_displace(struct tcp *tcp)
     tcp_unidentified_refuse(worst);
 }
 
+/* Without TLS, only the processes of admitted users may be peers (TL5). */
+static bool unidentified_user_is_admitted(struct tcp *tcp, int fd)
+{
+    const struct local_user user = local_users_check(tcp->users, fd);
+    if (user.kind == LOCAL_USER_ADMITTED) return true;
+
+    /* A closed connection is not worth a line: it is a port check, or a peer that gave up while this node was busy. */
+    if (user.kind != LOCAL_USER_GONE)
+        tcp_complain(tcp, &tcp->about_unidentified, "peer connection rejected: %s", local_user_explain(user).text);
+    return false;
+}
+
 static void tcp_unidentified_add(struct tcp *tcp, int fd, const struct sockaddr *from)
 {
+    if (!unidentified_user_is_admitted(tcp, fd)) {
+        (void)close(fd);
+        tcp->refused++;
+        return;
+    }
+
     tcp_socket_tune(fd);
 
     /* When the list is full, evict an existing connection rather than reject the new one. Otherwise a few idle

@@ -11,11 +11,11 @@
 #define HTTP_PRIVATE_HEADERS                                                                                           \
     "Cross-Origin-Resource-Policy: same-origin\r\nX-Content-Type-Options: nosniff\r\nCache-Control: no-store\r\n"
 #define HTTP_REBOUND_TEXT                                                                                              \
-    "this port serves only the local host; use localhost or an IP address, not a public name (a proxy must send "      \
-    "Host: localhost)"
+    "this node does not know the name in the Host header; use an IP address or a member's name, or add the name to "   \
+    "allow_hosts in the nodes' configuration"
 
-/* Detect DNS rebinding: a web site points its own name at 127.0.0.1, and the browser then lets that site read our
- * responses (F17). With TLS, the browser would reject our certificate. */
+/* Detect DNS rebinding: a web site points its own name at our address, and the browser then lets that site read
+ * our responses (F17). With TLS, the browser would reject our certificate. */
 bool http_is_rebound(const struct connection *connection, const struct http1_request *request);
 
 /* Continue the current HTTP call, or parse more of the next request. A complete request is answered or becomes a

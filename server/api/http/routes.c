@@ -106,10 +106,14 @@ static void http_refuse(struct http_response *response, int status, const char *
     buffer_print(&response->body, "%s\n", why);
 }
 
-bool http_is_rebound(const struct connection *connection, const struct http1_request *request)
+/* Whether the route must not be served under the request's host name (F17). The probes reveal nothing. Prometheus finds
+ * its targets by names that nobody lists, so the metrics are protected only where no other host can scrape them. */
+static bool http_route_is_rebound(const struct http_route *route, const struct connection *connection,
+                                  const struct http1_request *request)
 {
-    return connection->tls == NULL && connection->api->ports[connection->port].is_loopback &&
-           http1_host_is_public(request);
+    if (route->permission == 0) return false;
+    if (route->handler == http_metrics && !connection->api->ports[connection->port].is_loopback) return false;
+    return http_is_rebound(connection, request);
 }
 
 /* Check the request, and run the route's handler. Probes need no permission, and stay unidentified, so they work at
@@ -134,7 +138,7 @@ static void http_serve(struct connection *connection, struct http1_request *requ
         http_refuse(ret, 403, admission_deny(connection, route->path, route->permission).text);
         buffer_print(&ret->body,
                      "a browser or Prometheus needs no certificate on the port that listen_monitor opens\n");
-    } else if (route->permission != 0 && http_is_rebound(connection, request)) {
+    } else if (http_route_is_rebound(route, connection, request)) {
         http_refuse(ret, 403, HTTP_REBOUND_TEXT);
     } else if (route->permission != 0 && connection->unidentified.is_listed && !connection_admit(connection, NULL)) {
         http_refuse(ret, 503, "all connections are in use; try again, or ask the port that listen_monitor opens");

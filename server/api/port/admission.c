@@ -6,6 +6,8 @@
  * connects with the relay's certificate, and may then send one line that names the client on whose behalf the
  * requests are forwarded. Such a connection "works for" that client (F12 in server/api/README.md).
  *
+ * Without TLS, the client is a user of this host, and has only `monitor` unless the node admits that user (TL5).
+ *
  * Connections do not cache permissions. Each call looks them up when opening, so a reloaded [access] applies to new
  * calls immediately. Once per second, admission_review() rechecks the open calls and the certificate. */
 #include "server/api/port/admission.h"
@@ -22,6 +24,14 @@ enum {
     ADMISSION_RENEW_S = API_DEADLINE_MAX_MS / 1000, /* enough for any unary call to finish */
     ADMISSION_GRACE_S = 3,
 };
+
+/* Anyone can cause failed handshakes and denials, so rate-limit them in the server log. */
+static bool admission_may_log(struct api *api)
+{
+    if (api_now_ns(api) < api->admission.quiet_until_ns) return false;
+    api->admission.quiet_until_ns = api_now_ns(api) + (uint64_t)ADMISSION_QUIET_MS * API_MS;
+    return true;
+}
 
 /* --- TLS handshakes --- */
 
@@ -104,9 +114,7 @@ void admission_refuse(struct connection *connection, const char *why)
     api->counters.handshakes_failed++;
     audit_refusal(connection, "handshake", GRPC_UNAUTHENTICATED, why);
 
-    /* Anyone can cause failed handshakes, so rate-limit them in the server log. */
-    if (api_now_ns(api) < api->admission.quiet_until_ns) return;
-    api->admission.quiet_until_ns = api_now_ns(api) + (uint64_t)ADMISSION_QUIET_MS * API_MS;
+    if (!admission_may_log(api)) return;
     snprintf(text, sizeof text, "no TLS handshake with the client at %s: %s", connection->address, why);
     api->options.log(api->options.log_context, NODE_LOG_WARN, "tls", text);
 }
@@ -166,6 +174,7 @@ unsigned admission_unlimited_permissions(const struct connection *connection)
      * root, which control the node anyway (U8). */
     if (connection->port == PORT_MONITOR) return PERMISSION_MONITOR;
     if (connection->port == PORT_OWN) return PERMISSIONS_ALL;
+    if (connection->pass.user.kind != LOCAL_USER_ADMITTED) return PERMISSION_MONITOR;
 
     if (admission_holder(connection) != NULL)
         return admission_row(connection)->permissions & admission_ceiling(connection);
@@ -190,9 +199,27 @@ int admission_use_permission(const struct connection *connection, enum permissio
     return audit_operation(connection, path, noun, (const uint8_t *)request.data, request.size);
 }
 
+/* Deny a user that the node does not admit. Without TLS there is no refusals.log, so the server log gets the line. */
+static struct admission_denial admission_deny_user(const struct connection *connection)
+{
+    struct api *api = connection->api;
+    struct admission_denial denial = {.status = GRPC_PERMISSION_DENIED};
+    text_append(denial.text, sizeof denial.text, "%s", local_user_explain(connection->pass.user).text);
+    api->counters.denied++;
+
+    if (admission_may_log(api)) {
+        char line[sizeof denial.text + 128];
+        snprintf(line, sizeof line, "the client at %s is denied: %s", connection->address, denial.text);
+        api->options.log(api->options.log_context, NODE_LOG_WARN, "api", line);
+    }
+    return denial;
+}
+
 struct admission_denial admission_deny_named(struct connection *connection, const char *path, const char *word,
                                              const char *reason)
 {
+    if (connection->pass.user.kind != LOCAL_USER_ADMITTED) return admission_deny_user(connection);
+
     const struct holder *holder = admission_holder(connection);
     struct admission_denial denial = {.status = holder != NULL ? GRPC_PERMISSION_DENIED : GRPC_UNAUTHENTICATED};
     if (admission_relay_is_unauthorized(connection)) denial.status = GRPC_UNAVAILABLE; /* the client is not at fault */

@@ -6,6 +6,7 @@
 
 #include "base/slice.h"
 #include "proto/grpc/grpc.h"
+#include "proto/local_users.h"
 #include "proto/rpc.h"
 #include "proto/tls/tls.h"
 #include "server/node/node.h"
@@ -15,7 +16,7 @@ struct api;
 
 struct admission {
     uint32_t handshakes;     /* running */
-    uint64_t quiet_until_ns; /* no failed handshake is logged before this time */
+    uint64_t quiet_until_ns; /* no failed handshake or denied user is logged before this time */
     int64_t warned_s;        /* when the warnings were logged; 0 = there are none */
 };
 
@@ -24,6 +25,7 @@ struct admission_state {
     uint64_t generation;      /* of the [access] that the open calls were checked against */
     int64_t renew_s;          /* when to ask the client for a new connection; INT64_MAX = never, or done */
     unsigned invalid_seconds; /* how long the certificate has been expired or untrusted */
+    struct local_user user;   /* found once, when the client port accepts the connection (TL5) */
 
     /* A relay may begin with a line that names the client for which the relay forwards requests (F12). */
     bool may_work_for;    /* that line may still arrive */

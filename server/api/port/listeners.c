@@ -44,7 +44,12 @@ static bool connection_accept(struct connection *connection, uv_stream_t *listen
 static bool connection_accept_client(struct connection *connection, uv_stream_t *listener)
 {
     char network[INET6_ADDRSTRLEN];
-    if (!connection_accept(connection, listener)) return false;
+    uv_os_fd_t fd;
+    if (!connection_accept(connection, listener) || uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0) return false;
+
+    /* If the kernel cannot be asked now, make the client connect again, instead of denying all of its calls. */
+    connection->pass.user = local_users_check(connection->api->options.users, fd);
+    if (connection->pass.user.kind == LOCAL_USER_UNKNOWN) return false;
 
     /* Group IPv6 connections by /64, because a single host can use any address in that range. */
     if (IN6_IS_ADDR_V4MAPPED(&connection->network))

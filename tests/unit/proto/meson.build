@@ -118,7 +118,7 @@ test(
   env: test_env,
   timeout: 30,
 )
-foreach name : ['certificate_map', 'pem_file', 'tls', 'tls_socket']
+foreach name : ['certificate_map', 'local_users', 'pem_file', 'tls', 'tls_socket']
   test(
     'proto_' + name,
     executable('test_proto_' + name, 'test_' + name + '.c', dependencies: [dep_certificates, dep_unit]),

@@ -51,6 +51,36 @@ static int read_text(const char *text)
     return read_with(text, "n1", NULL, 0);
 }
 
+TEST(a_list_is_an_array_in_the_file_and_has_commas_in_a_flag)
+{
+    ck_assert_msg(read_text(HEAD "allow_users = ['root', '0']\nallow_hosts = []\n" NODES) == 0, "%s", why);
+    ck_assert_str_eq(options.allow_users, "root,0");
+    ck_assert_uint_eq(options.users.count, 4);
+    ck_assert(!options.users.admits_all);
+
+    const struct server_override flag = {"allow_hosts", "a.example , *.b.example"};
+    ck_assert_int_eq(read_with(HEAD "insecure = true\nallow_hosts = ['c.example']\n" NODES, "n1", &flag, 1), 0);
+    ck_assert_str_eq(options.allow_hosts, "a.example,*.b.example");
+    ck_assert(options.users.admits_all);
+}
+
+TEST(a_list_that_would_have_no_effect_is_rejected)
+{
+    static const char *const wrong[][2] = {
+        {HEAD "allow_users = 'root'\n" NODES, ":3:15: allow_users is a string; write a list of strings"},
+        {HEAD "allow_users = [0]\n" NODES, "write a list of strings"},
+        {HEAD "allow_users = ['no such user']\n" NODES, "\"no such user\", which is not a user"},
+        {HEAD "allow_users = ['root']\ninsecure = true\n" NODES, "no effect with insecure"},
+        {HEAD "allow_users = ['root']\n" NODES "[tls]\n", "no effect with [tls]"},
+        {HEAD "allow_hosts = ['a.example:80', 'b']\n" NODES, "has \"a.example:80\"; write a host name"},
+        {HEAD "allow_hosts = ['.example']\n" NODES, "*.example.org"},
+    };
+    for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
+        ck_assert_int_eq(read_text(wrong[i][0]), LOCKSTEP_EINVAL);
+        ck_assert_msg(strstr(why, wrong[i][1]) != NULL, "%s", why);
+    }
+}
+
 TEST_LOOP(the_default_memtable_fits_the_memory, 0, 4)
 {
     static const struct {

@@ -68,6 +68,30 @@ TEST(both_ends_connect_and_know_each_others_member_id)
     ck_assert_uint_eq(ends.end[0].connections[1], 2); /* one in each direction */
 }
 
+static bool first_end_logs_both_rejections(struct ends *unused, const void *context)
+{
+    (void)unused, (void)context;
+    return strstr(ends.end[0].log, "peer connection rejected: user") != NULL &&
+           strstr(ends.end[0].log, "is rejected: user") != NULL;
+}
+
+TEST(a_user_who_is_not_admitted_gets_no_connection_in_either_direction) /* TL5 */
+{
+    struct local_users users = {0};
+    struct tcp_options options = end_options(&ends.end[0]);
+    char why[256];
+    options.users = &users;
+    ck_assert_int_eq(tcp_open(&options, &ends.end[0].transport, why, sizeof why), 0);
+    end_open(&ends.end[1]);
+
+    ck_assert_msg(ends_run(&ends, first_end_logs_both_rejections, NULL), "%s", ends.end[0].log);
+    ck_assert_uint_eq(ends.end[0].connections[1], 0);
+    ck_assert_ptr_nonnull(strstr(ends.end[0].log, "allow_users"));
+
+    users = (struct local_users){.count = 1, .ids = {geteuid()}};
+    ck_assert(ends_run(&ends, ends_connected, NULL));
+}
+
 TEST(messages_of_all_types_arrive_in_order_with_their_sender)
 {
     ends_connect(&ends);

@@ -24,6 +24,7 @@ tolerations: []
 gracePeriodSeconds: 3600 # a pod that the cluster cannot spare waits so long before it is killed
 minReadySeconds: 30 # a rollout waits after each pod, until the name service's caches have forgotten that pod's old address
 settings: "" # more tables for lockstep.toml, such as "[raft]\nelection_timeout = '1s'"
+allowHosts: [] # more names for plaintext HTTP, such as that of an Ingress for the dashboard
 logFormat: text # of the nodes; json writes one object for each line
 
 commonLabels: {} # on all objects and pods; the nodes' volume claims get only those of `storage`

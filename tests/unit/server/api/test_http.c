@@ -110,6 +110,59 @@ TEST_LOOP(a_loopback_port_tells_a_public_name_nothing, 0, 2) /* F17 */
     rig_close(&rig);
 }
 
+static void host_gets(const char *host, const char *request_line, const char *part)
+{
+    char request[1024];
+    snprintf(request, sizeof request, "%s HTTP/1.1\r\nHost: %s\r\n\r\n", request_line, host);
+    answer_has(request, part);
+}
+
+TEST_LOOP(a_port_on_any_address_answers_only_known_names_except_for_metrics_and_probes, 0, 2) /* F17 */
+{
+    static const char *const known[] = {"db.example", "DB.example.:80", "a.b.svc:1", "n1.example", "peer.example"};
+    static const char *const foreign[] = {"evil.example", "db.example.evil.example", "adb.example", "a.b.svc.example"};
+    ports_set_up();
+    rig.port = _i == 0 ? client_port : monitor_port;
+    rig.api->ports[PORT_CLIENT].is_loopback = rig.api->ports[PORT_MONITOR].is_loopback = false;
+    rig.api->options.allowed_hosts = "db.example,*.svc";
+    rig.node.options.member_count = 2;
+    strcpy(rig.node.options.members[0].client, "n1.example:7401");
+    strcpy(rig.node.options.members[1].peer, "peer.example:7501");
+
+    for (size_t i = 0; i < sizeof known / sizeof *known; i++) host_gets(known[i], "HEAD /", "HTTP/1.1 200");
+    for (size_t i = 0; i < sizeof foreign / sizeof *foreign; i++) {
+        host_gets(foreign[i], "GET /status.json", "allow_hosts");
+        if (_i == 0) host_gets(foreign[i], "POST /v1/query", "allow_hosts");
+        host_gets(foreign[i], "HEAD /metrics", "HTTP/1.1 200");
+        host_gets(foreign[i], "GET /livez", "HTTP/1.1 200");
+    }
+    rig_close(&rig);
+}
+
+TEST(a_user_who_is_not_admitted_may_only_monitor) /* TL5 */
+{
+    struct local_users users = {0};
+    ports_set_up();
+    rig.port = client_port;
+    rig.api->options.users = &users;
+
+    host_gets("localhost", "HEAD /metrics", "HTTP/1.1 200");
+    host_gets("localhost", "POST /v1/query", "allow_users");
+
+    /* The user is checked once, so the open connection keeps its permissions. */
+    struct client *client = client_open(&rig, 0);
+    rig_settle(&rig);
+    users.admits_all = true;
+    for (enum rpc rpc = 0; rpc <= RPC_BACKUP; rpc++) {
+        if ((rpc_permission(rpc) & PERMISSION_MONITOR) != 0) continue;
+        const struct client_call *call = rig_request(client, rpc, rpc_path(rpc), slice_of(""), 0, NULL);
+        RIG_RUN_UNTIL(&rig, call->ends > 0);
+        ck_assert_int_eq(call->status, GRPC_PERMISSION_DENIED);
+    }
+    ck_assert_uint_eq(rig.node.asked_count, 0);
+    rig_close(&rig);
+}
+
 TEST(the_monitor_port_speaks_neither_grpc_nor_tls)
 {
     ports_set_up();

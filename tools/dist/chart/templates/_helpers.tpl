@@ -212,6 +212,12 @@ relay_key = "/etc/lockstep-relay/tls.key"
 {{ $root.Values.settings }}
 {{- end }}
 
+{{/* The names by which plaintext HTTP may address a node: those of the namespace's services and pods, and the user's. */}}
+{{- define "lockstep.allowHosts" -}}
+{{ $namespace := .Release.Namespace -}}
+{{ .Release.Name }}-client.{{ $namespace }},*.{{ $namespace }}.svc,*.{{ $namespace }}.svc.cluster.local{{ range .Values.allowHosts }},{{ . }}{{ end }}
+{{- end }}
+
 {{/* The hosts that a node's certificate names. Arguments: the root, a shard's name, and a pod's name. */}}
 {{- define "lockstep.hosts" -}}
 {{ $service := printf "%s-client" (first .).Release.Name -}}

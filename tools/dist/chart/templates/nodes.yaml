@@ -111,6 +111,7 @@ spec:
         - {name: LOCKSTEP_LISTEN_CLIENT, value: "0.0.0.0:7401"}
         - {name: LOCKSTEP_LISTEN_PEER, value: "0.0.0.0:7501"}
         - {name: LOCKSTEP_LISTEN_MONITOR, value: "0.0.0.0:7601"}
+        - {name: LOCKSTEP_ALLOW_HOSTS, value: {{ include "lockstep.allowHosts" $ | quote }}}
         {{- include "lockstep.extra" $.Values.extraEnv | indent 8 }}
         ports: [{name: client, containerPort: 7401}, {name: peer, containerPort: 7501}, {name: monitor, containerPort: 7601}]
         lifecycle: {preStop: {exec: {command: [sleep, "3"]}}} # until the Service has forgotten the pod
