@@ -124,22 +124,30 @@ struct local_user local_users_check(const struct local_users *users, int fd)
 
 struct local_user_text local_user_explain(struct local_user user)
 {
-    static const char *const texts[] = {
-        [LOCAL_USER_ADMITTED] = "",
-        [LOCAL_USER_UNMAPPED] = "a user outside the node's user namespace, even root, cannot be identified; run inside "
-                                "that namespace, or " ADMIT_ALL_ADVICE,
-        [LOCAL_USER_GONE] = "the connection has no user, because it is already closed or comes from another network "
-                            "namespace; wait for the response, or " ADMIT_ALL_ADVICE,
-        [LOCAL_USER_UNKNOWN] = "the node lacks the descriptors or the memory to identify the user; try again",
-    };
     struct local_user_text ret = {""};
 
-    if (user.kind == LOCAL_USER_UNLISTED)
+    switch (user.kind) {
+    case LOCAL_USER_ADMITTED: break;
+    case LOCAL_USER_UNLISTED:
         text_append(ret.text, sizeof ret.text,
                     "user %u is neither root nor the node's user; add \"%u\" to allow_users in the nodes' "
                     "configuration, and restart them",
                     user.id, user.id);
-    else
-        text_append(ret.text, sizeof ret.text, "%s", texts[user.kind]);
+        break;
+    case LOCAL_USER_UNMAPPED:
+        text_append(ret.text, sizeof ret.text,
+                    "user %u stands for everybody outside the node's user namespace, including root; run inside that "
+                    "namespace, or " ADMIT_ALL_ADVICE,
+                    user.id);
+        break;
+    case LOCAL_USER_GONE:
+        text_append(ret.text, sizeof ret.text,
+                    "the connection has no user, because it is already closed or comes from another network "
+                    "namespace; wait for the response, or " ADMIT_ALL_ADVICE);
+        break;
+    case LOCAL_USER_UNKNOWN:
+        text_append(ret.text, sizeof ret.text, "the node lacks the descriptors or the memory to identify the user");
+        break;
+    }
     return ret;
 }

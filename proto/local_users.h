@@ -27,7 +27,7 @@ enum local_user_kind {
 /* The user at the other end of a connection. Zero means admitted. */
 struct local_user {
     enum local_user_kind kind;
-    uid_t id; /* if the kind is LOCAL_USER_UNLISTED */
+    uid_t id; /* of an unlisted or unmapped user */
 };
 
 /* Admit root, this process's user, and the users of a list. May block in the name service.
