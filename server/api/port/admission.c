@@ -172,8 +172,9 @@ unsigned admission_unlimited_permissions(const struct connection *connection)
 
     /* The monitor port is unauthenticated and read-only. The Unix socket accepts only the node's own user and
      * root, which control the node anyway (U8). */
-    if (connection->port == PORT_MONITOR) return PERMISSION_MONITOR;
-    if (connection->port == PORT_OWN) return PERMISSIONS_ALL;
+    if (connection->port != PORT_CLIENT) return connection->port == PORT_OWN ? PERMISSIONS_ALL : PERMISSION_MONITOR;
+
+    /* Without TLS, a user of this host whom the node does not admit (TL5). */
     if (connection->pass.user.kind != LOCAL_USER_ADMITTED) return PERMISSION_MONITOR;
 
     if (admission_holder(connection) != NULL)

@@ -68,9 +68,11 @@ TEST(both_ends_connect_and_know_each_others_member_id)
     ck_assert_uint_eq(ends.end[0].connections[1], 2); /* one in each direction */
 }
 
-static bool first_end_logs_both_rejections(struct ends *unused, const void *context)
+static bool first_end_connects_or_rejects_both_ways(struct ends *unused, const void *context)
 {
     (void)unused, (void)context;
+    if (ends.end[0].connections[1] > 0) return true;
+
     return strstr(ends.end[0].log, "peer connection rejected: user") != NULL &&
            strstr(ends.end[0].log, "is rejected: user") != NULL;
 }
@@ -84,7 +86,7 @@ TEST(a_user_who_is_not_admitted_gets_no_connection_in_either_direction) /* TL5 *
     ck_assert_int_eq(tcp_open(&options, &ends.end[0].transport, why, sizeof why), 0);
     end_open(&ends.end[1]);
 
-    ck_assert_msg(ends_run(&ends, first_end_logs_both_rejections, NULL), "%s", ends.end[0].log);
+    ck_assert_msg(ends_run(&ends, first_end_connects_or_rejects_both_ways, NULL), "%s", ends.end[0].log);
     ck_assert_uint_eq(ends.end[0].connections[1], 0);
     ck_assert_ptr_nonnull(strstr(ends.end[0].log, "allow_users"));
 
