@@ -41,6 +41,12 @@ struct machine_version {
 void runtime_version_clean(struct runtime_version *version);
 
 bool version_same(const struct version_id *a, const struct version_id *b);
+
+/* False for the id of all zeros, which is the previous version of a cluster that has never been upgraded. */
+static inline bool version_is_named(const struct version_id *id)
+{
+    return !version_same(id, &(struct version_id){{0}});
+}
 /* The id in hexadecimal digits. The first 12 digits identify a version in messages. */
 struct version_hex {
     char text[65];

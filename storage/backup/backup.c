@@ -160,6 +160,26 @@ void backup_summary_begin(struct backup_summary *summary, const struct backup_he
     version_needs_follow(&summary->versions, &summary->configuration);
 }
 
+struct version_list backup_summary_rollback_versions(const struct backup_summary *summary)
+{
+    const struct backup_head *head = &summary->head;
+    const struct configuration *first =
+        head->configuration.index != 0 ? &head->configuration.configuration : &head->bootstrap.configuration;
+
+    /* A restore may end at any entry. The previous version there is one of these two, or has applied the log. */
+    const struct version_id candidates[] = {first->machine.previous.id, first->machine.active.id};
+    struct version_list ret = {0};
+
+    for (size_t i = 0; i < sizeof candidates / sizeof candidates[0]; i++) {
+        bool is_listed = ret.count > 0 && version_same(&ret.ids[0], &candidates[i]);
+        for (unsigned k = 0; k < summary->versions.count; k++)
+            is_listed |= version_same(&summary->versions.of[k].version.id, &candidates[i]);
+
+        if (!is_listed && version_is_named(&candidates[i])) ret.ids[ret.count++] = candidates[i];
+    }
+    return ret;
+}
+
 int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, const struct entry_header *header)
 {
     if (entry_chain_check(&summary->base, header) != 0) return LOCKSTEP_ECORRUPT;
@@ -443,6 +463,15 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
                              "the log needs version %s of the state machine, and " VERSION_FOLDER
                              "/%s.so %s; copy that file into the data directory, or make the backup from another node",
                              version->text, version_hex(&version->id).text, version_file_problem(rc));
+        rc = backup_write_file(w, &file);
+        free(file.bytes);
+    }
+
+    const struct version_list rollbacks = backup_summary_rollback_versions(summary);
+    for (unsigned i = 0; rc == 0 && i < rollbacks.count; i++) {
+        struct version_file file;
+        if (inspect_version(inspection, &rollbacks.ids[i], &file) != 0) continue;
+
         rc = backup_write_file(w, &file);
         free(file.bytes);
     }

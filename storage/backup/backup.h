@@ -60,6 +60,10 @@ struct backup_summary {
 /* The base that the backup's first log entry follows: the snapshot's, or the bootstrap record's. */
 struct entry_base backup_head_base(const struct backup_head *head);
 
+/* The versions that the backup's log does not need, but to which a restored cluster may roll back (U2). A backup
+ * has their plugins if its source has them, and is complete without them. */
+struct version_list backup_summary_rollback_versions(const struct backup_summary *summary);
+
 /* The size of the keys and values in the batches, before compression. */
 static inline uint64_t backup_head_pairs_bytes(const struct backup_head *head)
 {

@@ -279,6 +279,17 @@ static int fetch_copy_log(struct backup_fetch *f, struct backup_writer *w, struc
                      summary->versions.outdated, summary->head.node);
 }
 
+static int fetch_copy_plugin(struct backup_fetch *f, struct backup_writer *w, const struct version_id *id)
+{
+    struct version_file file;
+    int rc = backup_fetch_file(f, id, &file);
+    if (rc != 0) return rc;
+
+    rc = backup_write_file(w, &file);
+    free(file.bytes);
+    return rc;
+}
+
 int backup_fetch_whole(struct backup_fetch *f, const struct backup_head *head, const struct backup_target *target,
                        struct backup_summary *ret)
 {
@@ -293,12 +304,13 @@ int backup_fetch_whole(struct backup_fetch *f, const struct backup_head *head, c
     if (rc == 0) rc = fetch_copy_log(f, &w, ret);
 
     /* The plugins come last, because only the log tells which are needed. */
-    for (unsigned i = 0; rc == 0 && i < ret->versions.count; i++) {
-        struct version_file file;
-        rc = backup_fetch_file(f, &ret->versions.of[i].version.id, &file);
-        if (rc != 0) break;
-        rc = backup_write_file(&w, &file);
-        free(file.bytes);
+    for (unsigned i = 0; rc == 0 && i < ret->versions.count; i++)
+        rc = fetch_copy_plugin(f, &w, &ret->versions.of[i].version.id);
+
+    const struct version_list rollbacks = backup_summary_rollback_versions(ret);
+    for (unsigned i = 0; rc == 0 && i < rollbacks.count; i++) {
+        rc = fetch_copy_plugin(f, &w, &rollbacks.ids[i]);
+        if (rc == LOCKSTEP_EGONE || rc == LOCKSTEP_EPROTO) rc = 0; /* the plugin is missing or corrupt */
     }
 
     if (rc == 0) rc = backup_write_end(&w, ret);

@@ -31,6 +31,7 @@ system_tests = {
   'backups_continuous': ['backups', 'Continuous'],
   'backups_guide': ['guide', 'Backups'],
   'backups_on_disk': ['backups', 'OnDisk'],
+  'backups_previous': ['backups', 'PreviousVersion'],
   'bad_disk': ['bad_disk'],
   'bench': ['demo', 'Bench'],
   'bootstrap': ['bootstrap'],

@@ -135,6 +135,40 @@ class Single(BackupCase):
         self.assertIn(f"last command kept: position {deletion}, del a\n", printed)
 
 
+class PreviousVersion(BackupCase):
+    def test_a_restored_cluster_rolls_back_by_hash_and_a_backup_does_not_need_that_plugin(self):
+        cluster = self.cluster(nodes=1, sections={"storage": {"snapshot_after": "16KiB"}})
+        node = cluster.start().ready()
+        to, source = ("--to", node.client_endpoint), ("--from", node.client_endpoint)
+        previous, active = cluster.directory / "previous.so", cluster.directory / "active.so"
+        for plugin in (previous, active):
+            plugin.write_bytes((settings.BUILD / "kv.so").read_bytes() + plugin.name.encode())
+            self.lockstep("machine", "upgrade", plugin, *to)
+
+        upgraded = node.status_now().last_index
+        self.wait(
+            lambda: node.write(b"put key " + b"v" * 20000) and node.metric("snapshot_index") > upgraded, "a snapshot"
+        )
+        sha256 = self.json("machine", "versions", *to)["previous"]["sha256"]
+        stored = node.data / "plugins" / f"{sha256}.so"
+        online, offline, without = (cluster.directory / name for name in ("online", "offline", "without"))
+        self.lockstep("backup", "create", *source, "--to", online)
+        cluster.stop()
+        self.lockstep("backup", "create", node.data, "--to", offline)
+
+        self.restored(cluster, offline)
+        self.assertEqual(stored.read_bytes(), previous.read_bytes())
+        stored.unlink()
+        self.lockstep("backup", "create", *source, "--to", without)
+
+        self.restored(cluster, online)
+        self.assertIn("active from", self.lockstep("machine", "upgrade", sha256, *to))
+
+        self.restored(cluster, without)
+        self.assertIn("specify the plugin file", self.lockstep("machine", "upgrade", sha256, *to, code=5))
+        self.assertIn("active from", self.lockstep("machine", "upgrade", previous, *to))
+
+
 class OnDisk(BackupCase):
     """A state in SSTables."""
 

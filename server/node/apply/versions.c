@@ -16,6 +16,7 @@
 #define FILE_SILENCE_NS (3000 * NODE_MS)        /* without a chunk, before a file counts as missing */
 #define FILE_SEEK_NS    (500 * NODE_MS)         /* between two searches in the members' directories */
 #define FILE_UNUSED_NS  (3600 * 1000 * NODE_MS) /* U2: an upgrade that has stored a file is over after this time */
+#define FILE_RETRY_NS   (60 * 1000 * NODE_MS)   /* between two attempts to get the previous version */
 
 struct file_range {
     struct version_id id;
@@ -37,6 +38,11 @@ struct node_versions {
     bool seeks; /* the file `sought` is wanted from a member's directory */
     struct version_id sought;
     uint64_t seek_ns; /* no search begins before this time */
+
+    /* The previous version is fetched only while no child waits for a file. */
+    bool is_awaited;       /* a child has missed its file since the last step */
+    bool fetches_previous; /* an attempt is under way */
+    uint64_t previous_ns;  /* when that attempt began, or else when the next one may begin */
 
     /* enum node_load_state. In state READING the fields below belong to the control thread, which also reads a complete
      * arriving file. */
@@ -215,16 +221,11 @@ static void version_fetch(struct apply *apply, const struct version_id *id)
     if (rc == LOCKSTEP_EINVAL) apply->counters.frames_refused++;
 }
 
-int node_version_want(struct apply *apply, const struct version_id *id, uint64_t since_ns, char why[NODE_WHY_BYTES_MAX])
+/* Continues to get a file that is not stored. Returns EUNAVAILABLE while it may still arrive. */
+static int version_obtain(struct apply *apply, const struct version_id *id, uint64_t since_ns)
 {
     const struct version_file *configured = &apply->options.plugin->file;
     struct node_versions *v = apply->versions;
-    v->used_ns = apply->now_ns;
-    if (node_version_is_stored(apply, id)) {
-        stored_add(&v->stored, *id);
-        return 0;
-    }
-
     bool may_come = apply->options.files_travel || apply->options.trusts_directory != NULL;
     int rc = arriving_error(v, id);
 
@@ -235,10 +236,7 @@ int node_version_want(struct apply *apply, const struct version_id *id, uint64_t
 
     if (rc == 0 && v->arriving.bytes == NULL && (!may_come || apply->now_ns - since_ns > FILE_SILENCE_NS))
         rc = LOCKSTEP_ENOTFOUND;
-    if (rc != 0)
-        return text_fail(rc, why, NODE_WHY_BYTES_MAX,
-                         "run `lockstep machine store FILE` with version %.12s on the host of %s", version_hex(id).text,
-                         apply->identity.name);
+    if (rc != 0) return rc;
 
     bool is_next = v->arriving.bytes == NULL || (version_same(&v->arriving.id, id) && !arriving_is_complete(v));
 
@@ -247,6 +245,45 @@ int node_version_want(struct apply *apply, const struct version_id *id, uint64_t
     v->seeks = apply->options.trusts_directory != NULL && v->arriving.bytes == NULL;
     v->sought = *id;
     return LOCKSTEP_EUNAVAILABLE;
+}
+
+int node_version_want(struct apply *apply, const struct version_id *id, uint64_t since_ns, char why[NODE_WHY_BYTES_MAX])
+{
+    struct node_versions *v = apply->versions;
+    v->used_ns = apply->now_ns;
+    if (node_version_is_stored(apply, id)) {
+        stored_add(&v->stored, *id);
+        return 0;
+    }
+
+    /* Only one file can arrive at a time, and this one is more urgent than the previous version. */
+    if (v->fetches_previous && !version_same(&v->arriving.id, id) && !arriving_is_complete(v)) arriving_drop(v);
+    v->fetches_previous = false;
+    v->is_awaited = true;
+
+    const int rc = version_obtain(apply, id, since_ns);
+    if (rc == LOCKSTEP_EUNAVAILABLE) return rc;
+    return text_fail(rc, why, NODE_WHY_BYTES_MAX,
+                     "run `lockstep machine store FILE` with version %.12s on the host of %s", version_hex(id).text,
+                     apply->identity.name);
+}
+
+/* A member that joins after an upgrade never runs the previous version. It gets that file anyway, so that a rollback
+ * still works after all members have been replaced (U2). */
+static void versions_obtain_previous(struct apply *apply)
+{
+    struct node_versions *v = apply->versions;
+    if (apply->now_ns < v->previous_ns || !node_machine_status(apply)->started) return;
+
+    const struct version_id *previous = &node_record(apply)->previous.id;
+    if (!version_is_named(previous) || node_version_is_stored(apply, previous)) {
+        v->fetches_previous = false;
+        return;
+    }
+
+    if (!v->fetches_previous) v->previous_ns = apply->now_ns;
+    v->fetches_previous = version_obtain(apply, previous, v->previous_ns) == LOCKSTEP_EUNAVAILABLE;
+    if (!v->fetches_previous) v->previous_ns = apply->now_ns + FILE_RETRY_NS;
 }
 
 /* --- jobs ------------------------------------------------------------------------------------------------------- */
@@ -352,6 +389,9 @@ void node_versions_step(struct apply *apply, bool upgrade_runs)
 {
     struct node_versions *v = apply->versions;
     if (upgrade_runs) v->used_ns = apply->now_ns;
+
+    if (!v->is_awaited) versions_obtain_previous(apply);
+    v->is_awaited = false;
 
     int state = atomic_load_explicit(&v->state, memory_order_acquire);
     if (state == NODE_LOAD_READING) return;

@@ -488,6 +488,18 @@ static bool upgrade_may_begin(const struct requests *requests)
            !node_machine_fails(&requests->apply);
 }
 
+/* The leader's own dry run has failed. If the plugin is missing or corrupt here and no member has supplied it, the
+ * caller may still have it, and is asked to upload it. */
+static void upgrade_fail_dry_run(struct requests *requests)
+{
+    const struct node_machine_request *request = &requests->upgrade->request;
+    const bool needs_file =
+        request->action == NODE_MACHINE_UPGRADE && !node_version_is_stored(&requests->apply, &request->id);
+    upgrade_end(requests, needs_file ? LOCKSTEP_ENOTFOUND : LOCKSTEP_EINVAL,
+                "the dry run failed on %s, so nothing has changed: %s", requests->identity.name,
+                node_dry_run_details(&requests->apply)->why);
+}
+
 void node_upgrade_step(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
@@ -495,8 +507,7 @@ void node_upgrade_step(struct requests *requests)
         (!raft_is_leader(requests->raft) || raft_current_term(requests->raft) != u->term))
         upgrade_end(requests, LOCKSTEP_EUNAVAILABLE, "the leader has changed during the dry run");
     if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(&requests->apply)->state == DRY_RUN_FAILED)
-        upgrade_end(requests, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s",
-                    requests->identity.name, node_dry_run_details(&requests->apply)->why);
+        upgrade_fail_dry_run(requests);
 
     if (u->step == UPGRADE_WAIT && upgrade_may_begin(requests)) upgrade_begin(requests, &u->request);
     if (u->step == UPGRADE_DRY_RUN) upgrade_follow_dry_run(requests);
@@ -524,6 +535,14 @@ static bool upgrade_wants_smaller_scope(const struct node_upgrade *u, const stru
     return (u->scope.checks_work && !wanted.checks_work) || (u->scope.examines && !wanted.examines);
 }
 
+/* Whether the same request gets a new attempt instead of the last result. */
+static bool upgrade_may_retry(const struct requests *requests)
+{
+    const struct node_upgrade *u = requests->upgrade;
+    if (u->result.error == LOCKSTEP_ENOTFOUND) return node_version_is_stored(&requests->apply, &u->request.id);
+    return u->result.error == LOCKSTEP_EUNAVAILABLE;
+}
+
 void node_upgrade_request(struct requests *requests, struct node_machine_request request,
                           struct node_machine_result *ret)
 {
@@ -536,7 +555,7 @@ void node_upgrade_request(struct requests *requests, struct node_machine_request
     bool is_same = version_same(&u->request.id, &request.id);
     if (is_same && u->step == UPGRADE_DRY_RUN && upgrade_wants_smaller_scope(u, &request)) upgrade_wait(requests);
     if (is_same && u->step != UPGRADE_NONE) upgrade_take(requests, &request);
-    if (is_same && u->request.ticket == request.ticket && u->result.error != LOCKSTEP_EUNAVAILABLE) {
+    if (is_same && u->request.ticket == request.ticket && !upgrade_may_retry(requests)) {
         *ret = u->result;
     } else if (!raft_is_leader(requests->raft)) {
         ret->error = requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;

@@ -376,6 +376,44 @@ TEST(way_back_fetches_a_previous_file_that_is_corrupt)
     expect_healthy(CLUSTER_V2);
 }
 
+TEST(way_back_asks_the_caller_for_a_previous_file_that_no_member_has)
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    expect_done(upgrade(CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V3));
+    file_at(leader, CLUSTER_V2)[0] ^= 1;
+
+    const struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
+    ck_assert_int_eq(operate(leader, request), LOCKSTEP_ENOTFOUND);
+    expect_done(store(leader, CLUSTER_V2));
+    expect_done(operate(leader, request));
+    expect_healthy(CLUSTER_V2);
+}
+
+TEST(previous_file_outlives_the_members_that_ran_it) /* U2 */
+{
+    begin();
+    expect_done(upgrade(CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V3));
+    fill_log();
+
+    for (unsigned i = 0; i < 3; i++) {
+        cluster_kill(cluster, i);
+        cluster_wipe(cluster, i);
+        start_node(i);
+        cluster_run(cluster, 3 * SECOND);
+
+        const int change = cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_REPLACE, i, 20 * SECOND);
+        ck_assert_int_eq(cluster_change_wait(cluster, change, 20 * SECOND), 0);
+        expect_healthy(CLUSTER_V3);
+    }
+
+    const struct node_machine_request by_hash = {
+        .action = NODE_MACHINE_UPGRADE, .id = cluster_version_file(cluster, CLUSTER_V2)->id, .ticket = UINT64_MAX};
+    expect_done(operate(leader_of(cluster), by_hash));
+    expect_healthy(CLUSTER_V2);
+}
+
 TEST_LOOP(file_is_deleted_after_an_hour_unless_a_start_needs_it, 0, 2) /* U2 */
 {
     begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = _i ? KEEPS_LOG : 0});
