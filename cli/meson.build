@@ -81,6 +81,7 @@ lib_cli = static_library(
   'state/jobs.c',
   'state/list.c',
   'state/state.c',
+  'state/output_queue.c',
   'state/tables.c',
   'state/work.c',
   'state/work_program.c',

@@ -19,7 +19,7 @@ static const struct cli_flag flags[] = {
     [BELOW] = {"below", "VALUE", "only entities where the --by field is less than VALUE"},
     [REVERSE] = {"reverse", NULL, "sort in descending order"},
     [COUNT] = {"count", "N", "list at most N rows or entities"},
-    [EXPORT] = {"export", NULL, "print only the JSON of a table's rows, as JSON Lines"},
+    [EXPORT] = {"export", NULL, "print a table as it is at one log position, as JSON Lines"},
     [TYPES] = {"types", NULL, "list the types instead, with their phases and entity counts"},
     {NULL, NULL, NULL},
 };
@@ -198,8 +198,10 @@ static int list_connected(struct entity_client *entities)
     if (entities->result.code == LOCKSTEP_NO_METHOD) return list_tables_or_rows(entities);
 
     if (cli->values[EXPORT] != NULL)
-        return cli_fail(cli, EXIT_USAGE, "--export", "-o json prints entities as JSON Lines",
-                        "this is only for tables");
+        return cli_fail(
+            cli, EXIT_USAGE, "--export",
+            "-o json prints entities as JSON Lines; to get one log position, restore a backup and list them there",
+            "this is only for tables");
     return cli->values[TYPES] != NULL ? list_types(entities) : list_entities(entities);
 }
 
@@ -236,7 +238,8 @@ const struct command command_list = {
                "  lockstep list order --by cents --from 1000 --below 5000 --reverse --count 10\n"
                "Sorting and ranges require an index, which you declare in .indexes of the type's behaviour. Without "
                "a suitable index, the command scans all entities in arbitrary order.\n"
-               "The list is not a snapshot. However, a row or entity appears exactly once if it matches for the whole "
+               "An export shows one log position while commands continue, or else fails. Any other list is not a "
+               "snapshot. However, a row or entity appears exactly once if it matches for the whole "
                "listing and its --by field does not change.\n",
     .talks = true,
     .flags = flags,

@@ -10,7 +10,7 @@ struct row_listing {
     struct slice table;
     uint64_t count_max;
     bool reverse;
-    bool exports; /* print only each row's JSON */
+    bool exports; /* print only each row's JSON, and show one state or fail */
 };
 
 /* Print the names and sizes of the tables. */

@@ -261,8 +261,8 @@ static bool child_reader_has_ended(void *context, int reader, struct machine_fau
     return true;
 }
 
-static const struct reader_ops child_reader_ops = {NULL, child_reader_should_defer, child_reader_start,
-                                                   child_reader_has_ended};
+static const struct reader_ops child_reader_ops = {
+    .should_defer = child_reader_should_defer, .start = child_reader_start, .has_ended = child_reader_has_ended};
 
 /* --- the kit's requests --- */
 

@@ -16,6 +16,7 @@
 #define LOCKSTEP_STATEMACHINE_RUNNER_CHANNEL_H
 
 #include "base/bucket.h"
+#include "base/park.h"
 #include "base/reply.h"
 #include "proto/log/entry.h"
 #include "statemachine/map/map.h"
@@ -211,6 +212,10 @@ struct channel_board {
     _Atomic uint64_t suspect_session, suspect_seq, suspect_hash, suspect_method;
     _Atomic log_position applied_position; /* stored before the command's answer is published */
     _Atomic uint64_t commands, repeated, skipped, command_time_ns;
+
+    /* Only for a pinned reader, which sleeps here until it gets another query, or is told to exit. */
+    struct park reader_park;
+    _Atomic uint32_t is_unpinned;
 
     _Atomic uint8_t abandoned[CHANNEL_TAGS_MAX]; /* written by the node; nobody waits for the query with this tag */
 };

@@ -135,6 +135,8 @@ static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct r
     /* Do not spend time on a query that the client has already abandoned. */
     if (!reached || runner->board->abandoned[query.tag % CHANNEL_TAGS_MAX])
         ret->error = LOCKSTEP_EUNAVAILABLE;
+    else if (query.kind == KIND_LIST_ROWS && runner_readers_take_page(runner, record))
+        runner->readers.is_interrupted = true;
     else if (query.kind == COMMAND_CALL)
         runner_step_run(runner, query.client, record.bytes + sizeof query, record.count - sizeof query);
     else

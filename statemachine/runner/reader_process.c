@@ -4,7 +4,7 @@
  * fork() gives a reader the memtable, the mapped SSTables and the plugin's static variables as they are between two
  * entries. The kernel copies a page when either process changes it, and keeps a deleted SSTable while it is mapped.
  *
- * A confined runner cannot signal another process. So a reader ends itself: when its query returns, at its alarm, or
+ * A confined runner cannot signal another process. So a reader ends itself: after its last query, at its alarm, or
  * with its parent. The node kills whatever is left of the process group (X12). */
 #include "statemachine/runner/reader_process.h"
 
@@ -29,9 +29,9 @@ enum {
     BACKTRACE_US = 100000,   /* between the alarm that records a backtrace and the one that ends the reader */
     OOM_SCORE_MAX = 1000,
 
-    /* The thread looks for the end of a reader after this fraction of the newest reader's age, within these limits. */
+    /* The thread looks for a reader's answer after this fraction of the newest query's age, within these limits. */
     POLL_DIVISOR = 16,
-    POLL_NS_MIN = 1000000,
+    POLL_NS_MIN = 100000,
     POLL_NS_MAX = 50000000,
 };
 
@@ -104,9 +104,12 @@ _Noreturn static void reader_process_main(const struct reader_processes *readers
 
     runner_reader_enter(runner);
     crash_watch_reader(runner_channel(runner)->board);
-    reader_process_set_alarm(readers->timeout_ns);
 
-    runner_reader_answer(runner);
+    do {
+        reader_process_set_alarm(readers->timeout_ns);
+        runner_reader_answer(runner);
+        reader_process_set_alarm(0);
+    } while (runner_reader_await_query(runner));
     reader_process_exit(0);
 }
 
@@ -140,7 +143,7 @@ static int reader_process_start(void *context, struct runner *runner)
     /* A fork takes longer the more memory there is. It is only worthwhile for a query that takes longer still. */
     const uint64_t fork_ns = clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - before_ns;
     readers->slice_ns = MAX(READER_SLICE_NS_MIN, 2 * fork_ns);
-    readers->forked_ns = clock_read_ns(CLOCK_MONOTONIC);
+    readers->queried_ns = clock_read_ns(CLOCK_MONOTONIC);
     return result;
 }
 
@@ -161,9 +164,15 @@ static bool reader_process_has_ended(void *context, int reader, struct machine_f
     return true;
 }
 
+static void reader_process_on_resume(void *context)
+{
+    struct reader_processes *readers = context;
+    readers->queried_ns = clock_read_ns(CLOCK_MONOTONIC);
+}
+
 uint64_t reader_processes_poll_ns(const struct reader_processes *readers)
 {
-    const uint64_t age_ns = clock_read_ns(CLOCK_MONOTONIC) - readers->forked_ns;
+    const uint64_t age_ns = clock_read_ns(CLOCK_MONOTONIC) - readers->queried_ns;
     return MIN(MAX(age_ns / POLL_DIVISOR, POLL_NS_MIN), POLL_NS_MAX);
 }
 
@@ -180,7 +189,8 @@ void reader_processes_allow_forks(struct reader_processes *readers)
 void reader_processes_open(struct reader_processes *readers, uint64_t timeout_ns)
 {
     *readers = (struct reader_processes){
-        .ops = {readers, reader_process_should_defer, reader_process_start, reader_process_has_ended},
+        .ops = {readers, reader_process_should_defer, reader_process_start, reader_process_has_ended,
+                reader_process_on_resume},
         .timeout_ns = timeout_ns,
         .slice_ns = READER_SLICE_NS_MIN,
         .oom_score_fd = open("/proc/self/oom_score_adj", O_RDWR | O_CLOEXEC),

@@ -21,7 +21,7 @@ struct reader_processes {
 
     /* The other members are private. */
     uint64_t timeout_ns, slice_ns;
-    uint64_t forked_ns;          /* when the newest reader started */
+    uint64_t queried_ns;         /* when a reader last got a query */
     int oom_score_fd, oom_score; /* of this process; -1 = the file cannot be opened */
     pthread_mutex_t fork_lock;
 

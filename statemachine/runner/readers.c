@@ -8,6 +8,10 @@
  *   interrupted ─> WAITING ── a reader is free ─> RUNNING ── the reader has ended ─> ENDED ─> passed to the node
  *                     └── abandoned, or no reader can start ─────────────────────────┘
  *
+ * The pages of an export must show one state. So they carry a "pin", and all go to the reader that was started for the
+ * first page. Between two pages that reader is IDLE. A page whose reader is gone runs like any other query, and the
+ * client notices the different index.
+ *
  * Each reader has a channel of its own, and to that channel this runner is what the node is to the runner. So a reader
  * answers, logs and reports faults with the ordinary code. Whatever it has written is checked before it is passed on,
  * and a wild write fails only its query. The host decides how a reader comes to exist (struct reader_ops).
@@ -21,9 +25,12 @@
 #include <sys/mman.h>
 
 #include "base/text.h"
+#include "proto/api/pb.h"
 #include "statemachine/runner/internal.h"
 
-enum deferred_state { DEFERRED_WAITING, DEFERRED_RUNNING, DEFERRED_ENDED };
+#define PIN_IDLE_NS UINT64_C(10000000000) /* an export that asks for no page for this long has been abandoned */
+
+enum deferred_state { DEFERRED_WAITING, DEFERRED_RUNNING, DEFERRED_IDLE, DEFERRED_ENDED };
 
 /* The parts of a runner that a reader replaces. */
 struct runner_view {
@@ -39,6 +46,8 @@ struct deferred_query {
     uint32_t tag;
     uint32_t profile_row; /* of the method, as the first attempt has named it */
     int error;            /* the answer if the reader gives none */
+    uint64_t pin;         /* of an export; 0 = the reader answers one query */
+    uint64_t idle_ns;     /* when the state became IDLE */
 
     int reader;             /* from reader_ops.start() */
     struct channel channel; /* the reader's; its board is NULL if there is none */
@@ -54,6 +63,66 @@ static void deferred_free(struct deferred_query *query)
 {
     if (query->channel.board != NULL) (void)munmap(query->channel.board, query->channel_bytes);
     free(query);
+}
+
+/* --- the pages of an export --- */
+
+/* The request in a RECORD_QUERY. It has no pin if the query is of another kind, or the host cannot keep a reader. */
+static struct pb_list_rows_request pin_read_request(const struct runner *runner, struct mailbox_record record)
+{
+    const struct reader_ops *ops = runner->env.readers;
+    struct pb_list_rows_request request;
+    struct query_record query;
+    memcpy(&query, record.bytes, sizeof query);
+
+    const bool may_pin = query.kind == KIND_LIST_ROWS && ops != NULL && ops->on_resume != NULL;
+    if (may_pin && pb_read(slice_of_bytes(record.bytes + sizeof query, record.count - sizeof query), &request))
+        return request;
+    return (struct pb_list_rows_request){0};
+}
+
+/* The reader that waits for the next page of this export; NULL = there is none. */
+static struct deferred_query *pin_find(const struct runner *runner, uint64_t pin)
+{
+    for (struct deferred_query *query = runner->readers.queries; query != NULL; query = query->next)
+        if (query->state == DEFERRED_IDLE && query->pin == pin && !query->channel.board->is_unpinned) return query;
+    return NULL;
+}
+
+/* Tell the reader to exit when it has no query. */
+static void pin_release(struct deferred_query *query)
+{
+    query->channel.board->is_unpinned = true;
+    park_wake(&query->channel.board->reader_park);
+}
+
+bool runner_readers_take_page(struct runner *runner, struct mailbox_record record)
+{
+    const struct pb_list_rows_request request = pin_read_request(runner, record);
+    if (request.pin == 0 || runner->readers.is_inside) return false;
+
+    struct deferred_query *pinned = pin_find(runner, request.pin);
+    if (pinned != NULL && request.unpin) pin_release(pinned);
+    return !request.unpin && (pinned != NULL || request.after.size == 0);
+}
+
+/* Give the current query to an idle reader, and return the answer for now. */
+static struct reply pin_resume(struct runner *runner, struct deferred_query *query, struct mailbox_record record)
+{
+    const struct reader_ops *ops = runner->env.readers;
+    uint8_t *place = mailbox_claim(&query->channel.queries, record.count);
+    if (place == NULL) return (struct reply){.error = LOCKSTEP_EFULL};
+
+    /* The reader applies no entries, so the query must not wait for one. */
+    memcpy(place, record.bytes, record.count);
+    memset(place + offsetof(struct query_record, min_index), 0, sizeof(raft_index));
+    mailbox_publish(&query->channel.queries, RECORD_QUERY, record.count);
+
+    query->tag = runner->readers.tag;
+    query->state = DEFERRED_RUNNING;
+    park_wake(&query->channel.board->reader_park);
+    ops->on_resume(ops->context);
+    return (struct reply){.is_partial = true};
 }
 
 /* --- interrupting a query --- */
@@ -82,6 +151,10 @@ struct reply runner_readers_defer(struct runner *runner, struct mailbox_record r
     /* A reader is interrupted only if nobody waits for its answer. */
     if (readers->is_inside) return (struct reply){.error = LOCKSTEP_EUNAVAILABLE};
 
+    const struct pb_list_rows_request request = pin_read_request(runner, record);
+    struct deferred_query *pinned = pin_find(runner, request.pin);
+    if (pinned != NULL) return pin_resume(runner, pinned, record);
+
     unsigned count = 0;
     struct deferred_query **end = &readers->queries;
     for (; *end != NULL; end = &(*end)->next) count++;
@@ -92,6 +165,7 @@ struct reply runner_readers_defer(struct runner *runner, struct mailbox_record r
 
     query->tag = readers->tag;
     query->profile_row = profile_row;
+    query->pin = request.after.size == 0 && !request.unpin ? request.pin : 0;
     query->record_bytes = record.count;
     memcpy(query->record, record.bytes, record.count);
     *end = query;
@@ -135,6 +209,22 @@ void runner_reader_enter(struct runner *runner)
 void runner_reader_answer(struct runner *runner)
 {
     while (runner_answer_queries(runner)) continue;
+}
+
+bool runner_reader_await_query(struct runner *runner)
+{
+    if (runner->readers.starting->pin == 0) return false;
+
+    for (;;) {
+        /* A query that was queued before the release still gets its answer. */
+        struct mailbox_record record;
+        const bool is_unpinned = runner->board->is_unpinned;
+        if (runner->stopped) return false;
+        if (mailbox_peek(&runner->channel.queries, &record)) return true;
+        if (is_unpinned) return false;
+
+        park_sleep(&runner->board->reader_park, UINT64_MAX);
+    }
 }
 
 void runner_reader_leave(struct runner *runner)
@@ -250,7 +340,10 @@ static void deferred_end(struct runner *runner, struct deferred_query *query)
 static void deferred_watch(struct runner *runner, struct deferred_query *query)
 {
     const struct reader_ops *ops = runner->env.readers;
-    if (runner->board->abandoned[query->tag]) query->channel.board->abandoned[query->tag] = true;
+    if (runner->board->abandoned[query->tag]) {
+        query->channel.board->abandoned[query->tag] = true;
+        if (query->pin != 0) pin_release(query);
+    }
 
     const bool has_ended = ops->has_ended(ops->context, query->reader, &query->fault);
     deferred_pass_lines(runner, query);
@@ -296,36 +389,73 @@ static bool deferred_pass_answer(struct runner *runner, struct deferred_query *q
     return true;
 }
 
+/* Pass a page to the node, if the pinned reader has finished it and there is space. */
+static void pin_pass_page(struct runner *runner, struct deferred_query *query)
+{
+    struct runner_answer answer;
+    if (!channel_peek_answer(&query->channel, &answer) || answer.position != 0 || answer.reply.is_partial) return;
+    if (!runner_answer_deferred(runner, query->tag, &answer.reply, answer.query_ns)) return;
+
+    mailbox_pass(&query->channel.answers);
+    (void)mailbox_release(&query->channel.answers);
+    query->state = DEFERRED_IDLE;
+    query->idle_ns = runner_clock_ns(runner);
+}
+
+/* Release an idle reader whose export was abandoned. Returns whether the reader has ended. */
+static bool pin_is_over(struct runner *runner, struct deferred_query *query)
+{
+    const struct reader_ops *ops = runner->env.readers;
+    if (runner_clock_ns(runner) - query->idle_ns > PIN_IDLE_NS) pin_release(query);
+    if (!ops->has_ended(ops->context, query->reader, &query->fault)) return false;
+
+    deferred_end(runner, query);
+    return true;
+}
+
+/* Pass on what a query has produced. Returns whether it is over, and sets *more if it may have further output now. */
+static bool deferred_advance(struct runner *runner, struct deferred_query *query, bool *more)
+{
+    if (query->state == DEFERRED_IDLE) return pin_is_over(runner, query);
+
+    if (query->state == DEFERRED_RUNNING) deferred_watch(runner, query);
+    if (runner->stopped) return false;
+
+    if (query->state == DEFERRED_RUNNING && query->pin != 0) pin_pass_page(runner, query);
+
+    bool is_last = false;
+    const bool has_passed = query->state == DEFERRED_ENDED && deferred_pass_answer(runner, query, &is_last);
+    *more |= has_passed;
+    return has_passed && is_last;
+}
+
 bool runner_readers_step(struct runner *runner, bool may_start)
 {
-    unsigned channel_count = 0;
+    unsigned query_channels = 0, export_channels = 0; /* an export must not make long queries wait */
     bool more = false;
 
     /* Queries start in order, so all that have a channel come before the first one that waits. A query counts until its
      * answer has been passed on, which bounds the memory of large responses. */
     for (struct deferred_query **link = &runner->readers.queries; *link != NULL;) {
         struct deferred_query *query = *link;
+        unsigned *channel_count = query->pin != 0 ? &export_channels : &query_channels;
         if (query->state == DEFERRED_WAITING && runner->board->abandoned[query->tag])
             deferred_fail(query, LOCKSTEP_EUNAVAILABLE);
 
-        if (query->state == DEFERRED_WAITING && may_start && channel_count < RUNNER_READERS_MAX) {
+        if (query->state == DEFERRED_WAITING && may_start && *channel_count < RUNNER_READERS_MAX) {
             deferred_start(runner, query);
             may_start = false; /* commands run between two forks */
             more = true;
         }
 
-        if (query->state == DEFERRED_RUNNING) deferred_watch(runner, query);
+        const bool is_over = deferred_advance(runner, query, &more);
         if (runner->stopped) return false;
 
-        bool is_last = false;
-        const bool has_passed = query->state == DEFERRED_ENDED && deferred_pass_answer(runner, query, &is_last);
-        more |= has_passed;
-
-        if (has_passed && is_last) {
+        if (is_over) {
             *link = query->next;
             deferred_free(query);
         } else {
-            channel_count += query->channel.board != NULL;
+            *channel_count += query->channel.board != NULL;
             link = &query->next;
         }
     }

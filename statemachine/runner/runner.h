@@ -30,10 +30,14 @@ struct reader_ops {
 
     /* Whether the reader has ended; if so, *ret_fault says how. Never blocks, and is not called again after true. */
     bool (*has_ended)(void *context, int reader, struct machine_fault *ret_fault);
+
+    /* A pinned reader has got another query, so its answer is due soon. NULL = a reader cannot run beside the runner,
+     * and so pins are ignored. */
+    void (*on_resume)(void *context);
 };
 
 enum {
-    RUNNER_READERS_MAX = 2,
+    RUNNER_READERS_MAX = 2,          /* for long queries; exports have as many pinned readers besides */
     RUNNER_WAITING_QUERIES_MAX = 64, /* further queries that need a reader fail with EFULL */
 };
 
@@ -112,6 +116,9 @@ void runner_reader_enter(struct runner *runner);
 
 /* Run the reader's query, and write the whole answer into that channel. */
 void runner_reader_answer(struct runner *runner);
+
+/* Sleep until the reader has another query. false = there will be none, as for every reader that is not pinned. */
+bool runner_reader_await_query(struct runner *runner);
 
 /* For a reader that has not forked: switch back, even after a longjmp() out of the query. */
 void runner_reader_leave(struct runner *runner);

@@ -8,11 +8,13 @@ import http.client
 import json
 import os
 import pathlib
+import signal
 import subprocess
 
 from harness import process, settings
 from harness.case import main, say
 from test_machine import MachineCase, build, metric, metric_lines, sha256, without_retries
+from test_readers import readers_of
 
 OVER_QUOTA = 1007
 
@@ -87,6 +89,53 @@ class Tables(ManagedCase):
             ("show documents/x", 5, "documents/x does not exist"),
         ):
             self.assertIn(reason, self.lockstep(*words.split(), code=code))
+
+
+class Exports(ManagedCase):
+    def setUp(self):
+        super().setUp()
+        plugin = build(settings.SOURCE / "tests/system/documents.c", f"{self.directory}/documents.so")
+        self.node = self.start(machine=plugin)
+        self.rows = [f'{{"n":{number},"text":"{"x" * 1000}"}}\n' for number in range(1500)]  # more than a pipe holds
+        commands = "".join(f"{number:04}|{row}" for number, row in enumerate(self.rows))
+        self.assertEqual(process.run(self.command("propose", "-"), stdin=commands.encode())[0], 0)
+
+    def export_to_pipe(self, **environment):
+        """Returns when the export has printed its first row."""
+        export = subprocess.Popen(
+            self.command("list", "documents", "--export"),
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            env=process.clean_environment() | environment,
+        )
+        self.enterContext(export)
+        self.addCleanup(export.kill)
+        self.assertEqual(export.stdout.readline(), self.rows[0])
+        return export
+
+    def change_last_row(self):
+        self.assertEqual(self.node.write(b'1499|{"n":"changed"}').code, 0)
+
+    def test_a_slow_consumer_holds_no_reader(self):
+        export = self.export_to_pipe()
+        self.wait(lambda: not readers_of(self.node))
+        self.change_last_row()
+        self.assertEqual((export.stdout.readlines(), export.wait()), (self.rows[1:], 0))
+
+    def test_an_export_shows_one_state_beside_writes_or_fails(self):
+        """Without a temporary directory, an export waits for its pipe between two pages."""
+        export = self.export_to_pipe(TMPDIR=f"{self.directory}/missing")
+        self.change_last_row()
+        self.assertEqual((export.stdout.readlines(), export.wait()), (self.rows[1:], 0))
+        self.wait(lambda: not readers_of(self.node))
+
+        export = self.export_to_pipe(TMPDIR=f"{self.directory}/missing")
+        (reader,) = readers_of(self.node)
+        os.kill(reader, signal.SIGKILL)
+        self.change_last_row()
+        self.assertIn("restore a backup", export.communicate()[1])
+        self.assertNotEqual(export.returncode, 0)
 
 
 class Quota(ManagedCase):

@@ -204,7 +204,8 @@ static bool sim_reader_has_ended(void *context, int number, struct machine_fault
 
 static void process_load(struct sim_process *process)
 {
-    process->reader_ops = (struct reader_ops){process, sim_reader_should_defer, sim_reader_start, sim_reader_has_ended};
+    process->reader_ops =
+        (struct reader_ops){process, sim_reader_should_defer, sim_reader_start, sim_reader_has_ended, NULL};
     snprintf(process->state_directory, sizeof process->state_directory, "%s/" MANIFEST_DIRECTORY, process->directory);
     const struct runner_env env = {.context = process,
                                    .wake_node = env_wake_node,

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "proto/api/pb.h"
 #include "statemachine/runner/internal.h"
 #include "statemachine/runner/reader_process.h"
 #include "tests/support/unit.h"
@@ -417,4 +418,121 @@ TEST(time_in_which_a_query_did_not_run_is_not_counted)
     UNIT_WAIT_UNTIL(!processes.ops.should_defer(&processes, long_ago_ns, 1) &&
                         !processes.ops.should_defer(&processes, long_ago_ns, 2),
                     (void)0);
+}
+
+/* --- exports --- */
+
+/* The table of a page is the word of a query. */
+static int counter_list_rows(void *machine, uint32_t kind, const uint8_t *bytes, size_t count,
+                             struct lockstep_replies *replies)
+{
+    struct pb_list_rows_request request;
+    lk_assert(kind == KIND_LIST_ROWS && pb_read(slice_of_bytes(bytes, count), &request));
+    return counter_query(machine, (const uint8_t *)request.table.data, request.table.size, replies);
+}
+
+static uint64_t test_clock_ns;
+
+static uint64_t read_test_clock(void *context)
+{
+    (void)context;
+    return test_clock_ns;
+}
+
+static void enable_exports(void)
+{
+    static const struct lockstep_runtime runtime = {.size = sizeof runtime, .answer = counter_list_rows};
+    rig.runner->runtime = &runtime;
+    rig.runner->env.now_ns = read_test_clock;
+    test_clock_ns = 0;
+}
+
+/* Like a linearizable query, the page waits for the newest entry. */
+static void ask_page(uint64_t tag, const char *table, struct pb_list_rows_request request)
+{
+    char bytes[64] = "";
+    request.table = slice_of(table);
+    pb_write(bytes, &request);
+
+    const struct query_record query = {.kind = KIND_LIST_ROWS, .min_index = rig.runner->base.index, .tag = tag};
+    ck_assert(rig_ask(&rig, query, bytes));
+    next_answer();
+}
+
+#define FIRST_PAGE(number) ((struct pb_list_rows_request){.pin = number})
+#define NEXT_PAGE(number)  ((struct pb_list_rows_request){.pin = number, .after = slice_of("id")})
+#define UNPIN(number)      ((struct pb_list_rows_request){.pin = number, .unpin = true})
+
+static void expect_readers_to_end(void)
+{
+    UNIT_WAIT_UNTIL(!runner_has_readers(rig.runner), work());
+    ck_assert_str_eq(rig_line(&rig), "");
+}
+
+/* _i: 0 = the client unpins; 1 = it has left */
+TEST_LOOP(the_pages_of_an_export_show_one_state_until_its_reader_is_freed, 0, 2)
+{
+    enable_exports();
+    apply_command();
+    for (uint64_t tag = 1; tag <= 3; tag++) {
+        ask_page(tag, "short", tag == 1 ? FIRST_PAGE(9) : NEXT_PAGE(9));
+        expect_end(tag, 0, "1");
+        ck_assert_uint_eq(answer.reply.index, 1);
+
+        apply_command();
+        test_clock_ns += UINT64_C(9000000000);
+        work();
+    }
+
+    if (_i == 0) ask_page(4, "short", UNPIN(9));
+    if (_i == 1) test_clock_ns += UINT64_C(2000000000);
+    expect_readers_to_end();
+
+    ask_page(5, "short", NEXT_PAGE(9));
+    ck_assert(!answer.is_deferred && answer.reply.index == 4);
+}
+
+TEST(exports_wait_for_each_other_but_delay_no_long_query)
+{
+    enable_exports();
+    for (uint64_t pin = 1; pin <= RUNNER_READERS_MAX; pin++) {
+        ask_page(pin, "short", FIRST_PAGE(pin));
+        expect_end(pin, 0, "0");
+    }
+    ask_page(7, "short", FIRST_PAGE(7));
+
+    shared->may_answer = true;
+    apply_command();
+    ask_deferred(8, "long");
+    expect_end(8, 0, "1");
+    ck_assert_str_eq(rig_line(&rig), "counted");
+
+    ask_page(9, "short", UNPIN(1));
+    expect_end(7, 0, "1");
+    test_clock_ns += UINT64_C(11000000000);
+    expect_readers_to_end();
+}
+
+TEST(an_abandoned_page_frees_its_reader)
+{
+    enable_exports();
+    ask_page(1, "short", FIRST_PAGE(9));
+    expect_end(1, 0, "0");
+
+    ask_page(2, "long", NEXT_PAGE(9));
+    rig.channel.board->abandoned[2] = true;
+    expect_end(2, LOCKSTEP_EUNAVAILABLE, "");
+    expect_readers_to_end();
+}
+
+TEST(a_crash_in_a_page_fails_only_that_page)
+{
+    enable_exports();
+    shared->may_answer = true;
+    ask_page(1, "short", FIRST_PAGE(9));
+    expect_end(1, 0, "0");
+
+    ask_page(2, "exit", NEXT_PAGE(9));
+    expect_end(2, LOCKSTEP_EMACHINE, "query() ended with exit status 0");
+    ck_assert(!runner_has_readers(rig.runner) && !rig_status(&rig).failed);
 }
