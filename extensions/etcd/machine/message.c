@@ -39,7 +39,7 @@ static const struct {
                               "etcd-api: the response would exceed 2 MiB, so nothing was changed; read large ranges "
                               "with Range, not with Txn or prev_kv"},
     [ETCD_RESPONSE_TOO_LARGE] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED,
-                                 "etcd-api: the response would exceed 256 MiB; set a limit, or sort by key"},
+                                 "etcd-api: the response would exceed 256 MiB; set a low limit, or sort by key"},
     [ETCD_TOO_MUCH_WORK] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED,
                             "etcd-api: the Txn reads too many keys, so nothing was changed; use smaller ranges"},
     [ETCD_TOO_MUCH_SORTING] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED,

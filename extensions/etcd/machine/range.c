@@ -4,10 +4,8 @@
  * In key order, versions are written as the scan finds them. Any other order keeps the best `limit` versions in a
  * heap, with ties in key order.
  *
- * Large results are bounded in two ways. With a limit, the response ends at PAGE_BYTES and sets `more`, because such
- * a client can ask for the next page. Without a limit the client expects everything, so a result in key order
- * is written in "parts": several steps that read the same revision and together form one gRPC message, with commands
- * running in between. */
+ * A large result in key order is written in "parts": several steps that read the same revision and together form one
+ * gRPC message, with commands running in between. */
 #include "etcd.h"
 
 enum {
@@ -28,9 +26,9 @@ enum {
 enum { RESPONSE_VERSIONS = 2, RESPONSE_MORE, RESPONSE_COUNT };
 enum { ORDER_NONE, ORDER_ASCEND, ORDER_DESCEND };
 enum { TARGET_KEY, TARGET_NUMBER, TARGET_CREATED, TARGET_MODIFIED, TARGET_VALUE };
-enum { SORT_WORK_MAX = 16 << 20, SORT_WORK_BYTES = 1024, PAGE_BYTES = 4 << 20, PART_BYTES = 1 << 20 };
+enum { SORT_WORK_MAX = 16 << 20, SORT_WORK_BYTES = 1024, FIRST_PART_BYTES = 4 << 20, PART_BYTES = 1 << 20 };
 enum { KEY_ONLY_BYTES_MAX = ETCD_KEY_BYTES_MAX + 5 * (1 + LOCKSTEP_WIRE_VARINT_BYTES_MAX) };
-_Static_assert((int)PAGE_BYTES > LOCKSTEP_REPLY_BYTES_MAX, "a Range within a Txn has no parts");
+_Static_assert((int)FIRST_PART_BYTES > LOCKSTEP_REPLY_BYTES_MAX, "a Range within a Txn has no parts");
 
 /* --- sorting --- */
 
@@ -176,12 +174,7 @@ static void etcd_range_write(struct etcd *etcd, const int64_t *options, const st
     etcd_write_bytes(etcd, RESPONSE_VERSIONS, etcd_range_item(options, version, space));
 }
 
-static bool etcd_page_is_full(const struct etcd *etcd, const int64_t *options)
-{
-    return options[RANGE_LIMIT] > 0 && etcd->written_bytes >= PAGE_BYTES;
-}
-
-/* --- a list without a limit --- */
+/* --- a list in parts --- */
 
 /* The cursor between two parts. The span of the keys that are left follows: its key, and then its end. */
 struct etcd_list {
@@ -209,27 +202,51 @@ static void etcd_list_continue(struct etcd *etcd, struct etcd_list list, struct 
     (void)lockstep_continue(etcd->state, (struct lockstep_bytes){cursor, sizeof list + from.count + end_bytes});
 }
 
+/* The keys of the span that the scan visits before this one. The result may point into `space`. */
+static struct etcd_span etcd_list_span_before(const int64_t *options, struct etcd_span span, struct lockstep_bytes key,
+                                              uint8_t space[ETCD_KEY_BYTES_MAX + 1])
+{
+    if (options[RANGE_ORDER] != ORDER_DESCEND) return (struct etcd_span){span.key, key};
+
+    /* A zero byte makes the smallest key after this one. */
+    memcpy(space, key.at, key.count);
+    space[key.count] = 0;
+    return (struct etcd_span){{space, key.count + 1}, span.end};
+}
+
 /* End the first part before `version`, and announce the size of the rest. `count` is the number of versions scanned
- * before that one. */
+ * before that one, and `limit` is how many may still be sent, at least 1. */
 static void etcd_list_announce(struct etcd *etcd, const int64_t *options, struct etcd_scan *scan,
-                               struct etcd_version version, int64_t count)
+                               struct etcd_version version, int64_t count, int64_t limit)
 {
     const struct lockstep_bytes key = version.key;
     struct etcd_list list = {.revision = scan->revision};
+    struct etcd_span span = scan->span;
     uint8_t space[KEY_ONLY_BYTES_MAX];
     memcpy(list.options, options, sizeof list.options);
 
     /* A gRPC message starts with its length, so measure the whole remainder before sending anything. */
     do {
-        const size_t bytes = etcd_range_item(options, &version, space).count;
-        if (etcd_range_wants(options, &version)) list.rest_bytes += 1 + lockstep_wire_varint_bytes(bytes) + bytes;
         count++;
+        if (!etcd_range_wants(options, &version)) continue;
+
+        /* End the span at the limit. Otherwise a later key could take the place of a version that is freed. */
+        if (limit == 0) {
+            etcd_write_number(etcd, RESPONSE_MORE, true);
+            count = etcd_count(etcd, span, list.revision);
+            span = etcd_list_span_before(options, span, version.key, space);
+            break;
+        }
+        limit--;
+
+        const size_t bytes = etcd_range_item(options, &version, space).count;
+        list.rest_bytes += 1 + lockstep_wire_varint_bytes(bytes) + bytes;
     } while (etcd_scan_next(etcd, scan, &version));
 
     etcd_write_number(etcd, RESPONSE_COUNT, count);
     etcd_write_flush(etcd);
     lockstep_announce(etcd->state, list.rest_bytes);
-    etcd_list_continue(etcd, list, scan->span, key);
+    etcd_list_continue(etcd, list, span, key);
 }
 
 /* Write the next part. A compaction between steps can hide versions from the scan, but never substitutes others. So
@@ -270,19 +287,18 @@ static int64_t etcd_range_by_key(struct etcd *etcd, const int64_t *options, stru
     etcd_scan_begin(etcd, &scan, span, revision, options[RANGE_ORDER] == ORDER_DESCEND);
     for (; etcd_scan_next(etcd, &scan, &version); count++) {
         if (!etcd_range_wants(options, &version)) continue;
-        if (wanted == limit || etcd_page_is_full(etcd, options)) {
+        if (wanted == limit) {
             etcd_write_number(etcd, RESPONSE_MORE, true);
             return etcd_count(etcd, span, revision);
         }
-        wanted++;
 
-        /* Without a limit the client does not expect pages, so send one response in several parts. */
-        if (etcd->written_bytes >= PAGE_BYTES) {
-            etcd_list_announce(etcd, options, &scan, version, count);
+        if (etcd->written_bytes >= FIRST_PART_BYTES) {
+            etcd_list_announce(etcd, options, &scan, version, count, limit - wanted);
             return 0;
         }
 
         etcd_range_write(etcd, options, &version);
+        wanted++;
     }
     return count;
 }
@@ -313,7 +329,7 @@ static int64_t etcd_range_sorted(struct etcd *etcd, const int64_t *options, stru
 
     const int64_t sorted = (int64_t)etcd_heap_sort(&heap);
     int64_t written = 0;
-    for (; written < sorted && etcd->status == 0 && !etcd_page_is_full(etcd, options); written++) {
+    for (; written < sorted && etcd->status == 0; written++) {
         etcd_version_read(etcd, heap.elements[written].stored, &version);
         etcd_range_write(etcd, options, &version);
     }

@@ -331,20 +331,19 @@ TEST(a_txn_that_reads_or_returns_too_much_changes_nothing)
 }
 
 /* _i: the target of the order */
-TEST_LOOP(a_range_with_a_limit_ends_after_four_mib, 0, 4)
+TEST_LOOP(a_large_range_ends_only_at_its_limit, 0, 4)
 {
     for (int i = 0; i < 7; i++) CALL("Put", "1:'k%d' 2:*1000000", i);
     static const struct {
         const char *options;
         size_t keys;
         bool has_more;
-    } pages[] = {
-        {"2:'~' 3:10000", 5, true}, {"2:'k5' 3:10000", 5, false}, {"2:'~' 3:9 8:1", 7, false}, {"2:'~'", 7, false}};
+    } pages[] = {{"3:10000", 7, false}, {"3:7", 7, false}, {"3:6", 6, true}, {"3:5", 5, true}, {"3:6 11:7", 6, false}};
     for (size_t i = 0; i < sizeof pages / sizeof *pages; i++) {
-        CALL("Range", "1:'k' 5:1 6:%d %s", _i, pages[i].options);
+        CALL("Range", "1:'k' 2:'~' 5:1 6:%d %s", _i, pages[i].options);
         ck_assert_uint_eq(count_of(response(0), 2), pages[i].keys);
         ck_assert_int_eq(number_of(response(0), 3), pages[i].has_more);
-        ck_assert_int_eq(number_of(response(0), 4), pages[i].has_more ? 7 : (int64_t)pages[i].keys);
+        ck_assert_int_eq(number_of(response(0), 4), 7);
     }
 }
 
@@ -403,6 +402,26 @@ TEST(a_range_in_parts_fails_only_if_one_of_its_versions_is_freed)
     ck_assert_uint_eq(count_of(response(0), 2), 100);
     etcd.between_parts = free_a_listed_version;
     ck_assert_str_eq(TRY("Range", ALL_KEYS), COMPACTED);
+}
+
+static void free_the_middle_version(void)
+{
+    etcd.between_parts = NULL;
+    CALL("DeleteRange", "1:'k00100'");
+    pass_grace();
+}
+
+/* _i: whether the order is descending */
+TEST_LOOP(no_key_beyond_the_limit_replaces_a_version_that_is_freed, 0, 2)
+{
+    for (int i = 0; i < 200; i++) CALL("Put", "1:'k%05d' 2:*50000", i);
+    CALL("Range", ALL_KEYS " 3:120 5:%d", 2 * _i);
+    ck_assert_uint_eq(count_of(response(0), 2), 120);
+    ck_assert_int_eq(number_of(response(0), 3), true);
+    ck_assert_int_eq(number_of(response(0), 4), 200);
+
+    etcd.between_parts = free_the_middle_version;
+    ck_assert_str_eq(TRY("Range", ALL_KEYS " 3:120 5:%d", 2 * _i), COMPACTED);
 }
 
 static unsigned polls_left;
