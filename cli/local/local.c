@@ -265,9 +265,14 @@ static bool local_pause(int signals)
     return true;
 }
 
+/* A program that starts a cluster with `-o json` need not keep reading, so it gets this output only with --watch. */
+static bool local_shows_output(const struct cli *cli, const struct local *local)
+{
+    return local->reload != NULL || !cli->json;
+}
+
 static void local_watch_step(struct local *local)
 {
-    for (uint32_t i = 0; i < local->count; i++) machine_output_print(local->outputs[i]);
     if (!reload_step(local->reload, local->clusters)) return;
     for (uint32_t i = 0; i < local->count; i++) machine_output_forget(local->outputs[i]);
 }
@@ -278,6 +283,8 @@ static int local_supervise(const struct cli *cli, struct local *local, int signa
     bool is_due[LOCAL_SHARDS_MAX][CLUSTER_NODES_MAX] = {{false}}; /* to be started again */
     for (;;) {
         if (!local_pause(signals)) return EXIT_OK;
+        for (uint32_t i = 0; local_shows_output(cli, local) && i < local->count; i++)
+            machine_output_print(local->outputs[i]);
         if (local->reload != NULL) local_watch_step(local);
 
         uint32_t alive = 0;
@@ -406,7 +413,7 @@ static int local_start_from(const struct cli *cli, struct local *local, struct l
 {
     struct local_cluster *end = local->clusters + local->count;
     char why[CLUSTER_WHY_BYTES_MAX];
-    for (uint32_t i = 0; local->reload != NULL && i < local->count; i++) {
+    for (uint32_t i = 0; local_shows_output(cli, local) && i < local->count; i++) {
         if (local->outputs[i] == NULL) local->outputs[i] = machine_output_open(cli, &local->clusters[i]);
         if (local->outputs[i] == NULL) return cli_fail(cli, EXIT_FAILED, "local", "free some memory", "out of memory");
     }

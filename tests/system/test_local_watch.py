@@ -2,9 +2,11 @@
 """`lockstep local --watch`, as a developer uses it."""
 
 import pathlib
+import re
 
 from harness import ports, process, settings
 from harness.case import Case, full_length_only, main
+from harness.cluster import until
 from harness.watched import Watched
 
 SOURCE = """#include <lockstep/state.h>
@@ -48,6 +50,21 @@ class WatchCase(Case):
 class Watch(WatchCase):
     def save_word(self, word):
         self.save("my parts/word.h", f'#define WORD "{word}"\n')
+
+    def test_the_output_of_the_machine_is_shown_without_watch(self):
+        self.save("words.c", SOURCE)
+        self.save_word("one")
+        process.run([settings.PROGRAM, "machine", "build", "words.c"], settings.timeout(120), directory=self.root)
+
+        output = self.root / "local.out"
+        command = [settings.PROGRAM, "local", "--nodes", 1, "--port", self.port, "--machine", "words.so"]
+        local = process.start(command, output, {}, self.root)
+        self.addCleanup(local.wait, settings.timeout(30))
+        self.addCleanup(local.terminate)
+        until(lambda: "writable" in output.read_text(), settings.timeout(60), output.read_text)
+
+        process.run([settings.PROGRAM, "propose", "hello", "--to", f"127.0.0.1:{self.port}", "--timeout", "30s"])
+        until(lambda: re.search(r"\nlog \d+: hello\n", output.read_text()), settings.timeout(60), output.read_text)
 
     def test_saves_upgrade_the_cluster_and_mistakes_leave_it_running(self):
         self.save("words.c", SOURCE)
