@@ -5,9 +5,10 @@
  *               16 uncommitted_bytes_max u64   24 level u32   28 member_count u16   30 removed_count u16
  *               32 session_window u32  36 sessions_max u32   40 session_replies_bytes u32   44 session_expiry_ms u32
  *               48 cluster_id u64   56 incarnation u32   60 format_level u32
- *               64 first_quota_bytes u64   72 secret[32]  104 keys_max u64
+ *               64 first_quota_bytes u64   72 secret[32]  104 keys_max u32  108 bootstrap_s u32
  *              112 members, then removed names[64], then a struct machine_record (machine_change.h)
- *                   Version 600 ends with a struct quota_record. A configuration without one has version 200.
+ *                   Version 600 ends with a struct quota_record, which may be all zero. A configuration with neither
+ *                   a quota record nor bootstrap_s has version 200.
  * member         0 id u64   8 role u8   9 priority u8  10 zero[6]
  *               16 name[64]   80 client[272]  352 peer[272]: texts end with a 0 and are padded with zeros */
 #include "storage/configuration.h"
@@ -22,6 +23,7 @@
 #include "lockstep/errors.h"
 
 enum { CONFIGURATION_MAGIC = 0x4743534c /* "LSCG" */, CRC_FROM = 8, VERSION_WITH_QUOTA = 600 };
+enum { VERSION_WITH_BOOTSTRAP_TIME = 600 };
 
 struct configuration_head {
     uint32_t magic, crc, version, bytes;
@@ -31,8 +33,9 @@ struct configuration_head {
     uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms;
     uint64_t cluster_id;
     uint32_t incarnation, format_level;
-    struct machine_constants constants;
-    uint64_t keys_max;
+    uint64_t first_quota_bytes;
+    uint8_t secret[CONFIGURATION_SECRET_BYTES];
+    uint32_t keys_max, bootstrap_s;
 };
 
 struct member_bytes {
@@ -66,6 +69,11 @@ static bool member_valid(const struct configuration_member *m)
            configuration_text_valid(m->peer, sizeof m->peer);
 }
 
+bool configuration_can_record_bootstrap_time(const struct configuration *c)
+{
+    return c->format_level >= VERSION_WITH_BOOTSTRAP_TIME;
+}
+
 bool configuration_can_record_quota(const struct configuration *c)
 {
     return c->format_level >= VERSION_WITH_QUOTA;
@@ -82,6 +90,7 @@ static bool configuration_quota_valid(const struct configuration *c)
 
 static uint32_t configuration_version(const struct configuration *c)
 {
+    if (c->constants.bootstrap_s != 0) return VERSION_WITH_BOOTSTRAP_TIME;
     return c->quota.wanted_bytes != 0 ? VERSION_WITH_QUOTA : FORMAT_LEVEL_FIRST;
 }
 
@@ -92,6 +101,7 @@ bool configuration_valid(const struct configuration *c)
     if ((c->cluster_id == 0) != (c->incarnation == 0)) return false;
     if (!machine_record_valid(&c->machine) || c->removed_count > CONFIGURATION_REMOVED_MAX) return false;
     if (!configuration_quota_valid(c)) return false;
+    if (c->constants.bootstrap_s > UINT32_MAX) return false;
 
     for (uint32_t i = 0; i < c->removed_count; i++)
         if (!configuration_text_valid(c->removed[i], sizeof c->removed[i])) return false;
@@ -201,9 +211,11 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
         .cluster_id = c->cluster_id,
         .incarnation = c->incarnation,
         .format_level = c->format_level,
-        .constants = c->constants,
+        .first_quota_bytes = c->constants.first_quota_bytes,
         .keys_max = c->keys_max,
+        .bootstrap_s = (uint32_t)c->constants.bootstrap_s,
     };
+    memcpy(head.secret, c->constants.secret, sizeof head.secret);
 
     /* Copy only each string, not the whole array: readers require zeros after the terminator. */
     for (uint32_t i = 0; i < c->member_count; i++) {
@@ -279,8 +291,7 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
     if (head.crc != crc32c(at + CRC_FROM, head.bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
     if (configuration_unread_version(at) != 0) return LOCKSTEP_EVERSION;
 
-    if (head.member_count > RAFT_MEMBERS_MAX || head.removed_count > CONFIGURATION_REMOVED_MAX ||
-        head.keys_max > UINT32_MAX)
+    if (head.member_count > RAFT_MEMBERS_MAX || head.removed_count > CONFIGURATION_REMOVED_MAX)
         return LOCKSTEP_ECORRUPT;
     const size_t removed_at = sizeof head + head.member_count * sizeof(struct member_bytes);
     const size_t members_end = removed_at + head.removed_count * sizeof ret->removed[0];
@@ -300,9 +311,10 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
         .member_count = head.member_count,
         .removed_count = head.removed_count,
         .format_level = head.format_level,
-        .constants = head.constants,
-        .keys_max = (uint32_t)head.keys_max,
+        .constants = {.first_quota_bytes = head.first_quota_bytes, .bootstrap_s = head.bootstrap_s},
+        .keys_max = head.keys_max,
     };
+    memcpy(c.constants.secret, head.secret, sizeof head.secret);
 
     /* The machine record takes the remaining bytes. Their number must agree with the record's own count of skips. */
     memcpy(&c.machine, at + members_end, machine_end - members_end);

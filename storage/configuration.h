@@ -50,6 +50,8 @@ struct configuration_member {
 struct machine_constants {
     uint64_t first_quota_bytes;
     uint8_t secret[CONFIGURATION_SECRET_BYTES]; /* never shown; independent of the cluster's id */
+    /* The time of the bootstrap in seconds since 1970, at most UINT32_MAX; 0 = bootstrapped below level 600. */
+    uint64_t bootstrap_s;
 };
 
 /* The quota that the leader has lowered for lack of disk space (J11). A command in a later entry changes the state's
@@ -98,6 +100,8 @@ bool configuration_is_newer(const struct storage_configuration *a, const struct 
  * known level; cluster id and incarnation both set or both 0; no quota record, or one with quotas from 1 to the wanted
  * one. Names may repeat: a replaced node and its replacement have the same name. */
 bool configuration_valid(const struct configuration *configuration);
+/* Whether the configuration's format level has the time of the bootstrap. Only the bootstrap may set that time. */
+bool configuration_can_record_bootstrap_time(const struct configuration *configuration);
 /* Whether the configuration's format level has the quota record. */
 bool configuration_can_record_quota(const struct configuration *configuration);
 bool configuration_is_joint(const struct configuration *configuration);

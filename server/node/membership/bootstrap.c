@@ -19,7 +19,7 @@
  * answer to ASK also contains {index u64} and the committed configuration of that index.
  *   ASK       from a node without a complete record to every peer, periodically; also from a node that has no leader
  *             and meets an unknown peer (I4)
- *   STATE     the answer of a fresh node that has heard of no cluster
+ *   STATE     the answer of a fresh node that has heard of no cluster; with {wall_ns u64} if the ASK wants the time
  *   STORE     from the first node to all listed nodes: store this record as pending
  *   STORED    the record is stored durably. The message repeats the record, so that an old acknowledgement does not
  *             count.
@@ -36,6 +36,8 @@
 #define NODE_BOOTSTRAP_LISTEN_NS (2000 * NODE_MS) /* members dial each peer once a second (transport/tcp/dial.c) */
 #define NODE_BOOTSTRAP_ORDER_NS  (1000 * NODE_MS) /* so that no order outlasts the operator's command */
 
+enum { BOOTSTRAP_PENDING_S_MAX = 60 }; /* an older pending record is replaced, so that its time is about right */
+
 struct node_bootstrap {
     uint64_t retry_ns;
     unsigned listen_rounds; /* the remaining periods of NODE_BOOTSTRAP_RETRY_NS in which to listen for a cluster */
@@ -50,7 +52,8 @@ struct node_bootstrap {
         bool has_listened;
         enum node_init init;
         raft_member id;
-        bool stored; /* the peer has stored our pending bootstrap record durably */
+        uint64_t wall_ns, wall_heard_ns; /* the peer's wall clock, and when it was reported; 0 = unknown */
+        bool stored;                     /* the peer has stored our pending bootstrap record durably */
     } peers[RAFT_MEMBERS_MAX];
 };
 
@@ -68,11 +71,16 @@ enum bootstrap_kind {
     BOOTSTRAP_REFUSED
 };
 
+enum bootstrap_flag {
+    BOOTSTRAP_HAS_LISTENED = 1,
+    BOOTSTRAP_WANTS_TIME = 2, /* in ASK. A node below level 600 never sets this, and would reject the longer STATE */
+};
+
 struct bootstrap_message {
     uint8_t kind;
     uint8_t state; /* enum identity_state of the sender; in REFUSED: enum bootstrap_refusal */
     uint8_t init;  /* enum node_init: the order that the sender has received */
-    uint8_t has_listened;
+    uint8_t flags; /* enum bootstrap_flag */
     uint32_t record_bytes;
 };
 static_assert(sizeof(struct bootstrap_message) == 8, "no padding on the wire");
@@ -125,14 +133,31 @@ int membership_cluster_init(struct membership *membership, enum node_init init)
     return LOCKSTEP_EUNAVAILABLE;
 }
 
+static struct bootstrap_message bootstrap_head(const struct membership *membership, enum bootstrap_kind kind)
+{
+    struct bootstrap_message head = {.kind = (uint8_t)kind,
+                                     .state = (uint8_t)membership->identity.state,
+                                     .init = (uint8_t)bootstrap_own_order(membership)};
+    if (membership->bootstrap->listen_rounds == 0) head.flags |= BOOTSTRAP_HAS_LISTENED;
+    if (kind == BOOTSTRAP_ASK) head.flags |= BOOTSTRAP_WANTS_TIME;
+    return head;
+}
+
 static void bootstrap_send(struct membership *membership, unsigned peer, enum bootstrap_kind kind,
                            const struct bootstrap_record *record)
 {
-    const struct bootstrap_message head = {.kind = (uint8_t)kind,
-                                           .state = (uint8_t)membership->identity.state,
-                                           .init = (uint8_t)bootstrap_own_order(membership),
-                                           .has_listened = membership->bootstrap->listen_rounds == 0};
+    const struct bootstrap_message head = bootstrap_head(membership, kind);
     bootstrap_send_all(membership, peer, &head, record, NULL);
+}
+
+static void bootstrap_send_state(struct membership *membership, unsigned peer, const struct bootstrap_message *ask)
+{
+    const struct bootstrap_message head = bootstrap_head(membership, BOOTSTRAP_STATE);
+    const uint64_t wall_ns = membership->env.wall_ns(membership->env.context);
+    const size_t time_bytes = (ask->flags & BOOTSTRAP_WANTS_TIME) != 0 ? sizeof wall_ns : 0;
+
+    (void)node_send(&membership->replication, peer, MESSAGE_BOOTSTRAP, &head, sizeof head, (const uint8_t *)&wall_ns,
+                    time_bytes);
 }
 
 static void bootstrap_refuse(struct membership *membership, unsigned peer, enum bootstrap_refusal why)
@@ -302,6 +327,27 @@ static uint64_t bootstrap_quota_bytes(const struct node_options *o)
     return MIN(o->first_quota_bytes, budget_quota_bytes(free_bytes));
 }
 
+/* The latest time that the wall clocks of a majority of the listed nodes have reached, in seconds. Log time will begin
+ * there, too (M11), so one wrong clock does not move the timers of init(). */
+static uint64_t bootstrap_time_s(const struct membership *membership)
+{
+    const struct node_bootstrap *b = membership->bootstrap;
+    uint64_t sorted_ns[RAFT_MEMBERS_MAX] = {membership->env.wall_ns(membership->env.context)};
+    unsigned count = 1;
+
+    for (unsigned i = 1; i < membership->listed_count; i++) {
+        if (b->peers[i].wall_ns == 0) continue;
+
+        const uint64_t wall_ns = b->peers[i].wall_ns + (membership->now_ns - b->peers[i].wall_heard_ns);
+        unsigned at = count++;
+        for (; at > 0 && sorted_ns[at - 1] > wall_ns; at--) sorted_ns[at] = sorted_ns[at - 1];
+        sorted_ns[at] = wall_ns;
+    }
+
+    const unsigned majority = count / 2 + 1;
+    return MIN(sorted_ns[count - majority] / (1000 * NODE_MS), UINT32_MAX);
+}
+
 /* Chooses the values that all replicas share for the lifetime of the cluster (H12). */
 static struct machine_constants bootstrap_constants(struct membership *membership)
 {
@@ -340,6 +386,8 @@ static int record_make(struct membership *membership)
 
     record.configuration.cluster_id = record.cluster_id;
     record.configuration.constants = bootstrap_constants(membership);
+    if (configuration_can_record_bootstrap_time(&record.configuration))
+        record.configuration.constants.bootstrap_s = bootstrap_time_s(membership);
     record.configuration.machine.active = plugin_version(o->plugin);
     snprintf(record.cluster, sizeof record.cluster, "%s", o->cluster);
     snprintf(record.machine, sizeof record.machine, "%s", o->plugin->name);
@@ -353,9 +401,12 @@ static int record_make(struct membership *membership)
         snprintf(member->peer, sizeof member->peer, "%s", o->members[i].peer);
     }
 
-    /* Keep the pending record if only the random fields differ. Otherwise each retry would void all
-     * acknowledgements. */
-    if (membership->identity.state == IDENTITY_PENDING) {
+    /* Keep the pending record if only the random fields differ, and its time is recent. Otherwise each retry would void
+     * all acknowledgements. */
+    const uint64_t now_s = record.configuration.constants.bootstrap_s;
+    const uint64_t pending_s = membership->identity.bootstrap.configuration.constants.bootstrap_s;
+    const bool is_recent = MAX(now_s, pending_s) - MIN(now_s, pending_s) <= BOOTSTRAP_PENDING_S_MAX;
+    if (membership->identity.state == IDENTITY_PENDING && is_recent) {
         struct bootstrap_record again = record; /* the new record with the id and the constants of the pending one */
         again.cluster_id = again.configuration.cluster_id = membership->identity.bootstrap.cluster_id;
         again.configuration.constants = membership->identity.bootstrap.configuration.constants;
@@ -421,6 +472,7 @@ static int bootstrap_read(const struct transport_message *message, struct bootst
     at += ret_head->record_bytes;
     left -= ret_head->record_bytes;
     if (left == 0) return 0;
+    if (ret_head->kind == BOOTSTRAP_STATE && ret_head->record_bytes == 0 && left == sizeof(uint64_t)) return 0;
 
     if (left < sizeof ret_joined->index || ret_head->record_bytes == 0) return LOCKSTEP_EPROTO;
     memcpy(&ret_joined->index, at, sizeof ret_joined->index);
@@ -509,9 +561,15 @@ static void bootstrap_handle_state(struct membership *membership, const struct t
     if (b->peers[message->peer].id != message->member_id) b->peers[message->peer].stored = false;
 
     b->peers[message->peer].answered = true;
-    b->peers[message->peer].has_listened = head->has_listened != 0;
+    b->peers[message->peer].has_listened = (head->flags & BOOTSTRAP_HAS_LISTENED) != 0;
     b->peers[message->peer].init = MIN(head->init, NODE_INIT_AT_ONCE);
     b->peers[message->peer].id = message->member_id;
+
+    uint64_t wall_ns = 0;
+    if (message->body_bytes == sizeof *head + sizeof wall_ns)
+        memcpy(&wall_ns, message->body + sizeof *head, sizeof wall_ns);
+    b->peers[message->peer].wall_ns = wall_ns;
+    b->peers[message->peer].wall_heard_ns = membership->now_ns;
 }
 
 /* A fresh node stores the coordinator's record as pending, and acknowledges it. */
@@ -549,7 +607,7 @@ void node_bootstrap_message(struct membership *membership, const struct transpor
         else if (membership->bootstrap->heard)
             bootstrap_refuse(membership, message->peer, REFUSED_HEARSAY);
         else
-            bootstrap_send(membership, message->peer, BOOTSTRAP_STATE, NULL);
+            bootstrap_send_state(membership, message->peer, &head);
         return;
 
     case BOOTSTRAP_STATE:

@@ -66,7 +66,7 @@ TEST(configuration_comes_back_from_its_bytes)
     c.session_replies_bytes = 64 << 20;
     c.session_expiry_ms = 60000;
     c.keys_max = 1000;
-    c.constants = (struct machine_constants){5 << 20, {1, [CONFIGURATION_SECRET_BYTES - 1] = 2}};
+    c.constants = (struct machine_constants){5 << 20, {1, [CONFIGURATION_SECRET_BYTES - 1] = 2}, 0};
     c.cluster_id = 0xfeed;
     c.incarnation = 3;
     c.format_level = 7;
@@ -233,6 +233,23 @@ TEST(quota_record_needs_level_600_and_quotas_up_to_the_wanted_one)
         memcpy(bytes + count - sizeof wrong[i], &wrong[i], sizeof wrong[i]);
         reseal(bytes, count);
         ck_assert_int_eq(configuration_read(bytes, count, &back), LOCKSTEP_ECORRUPT);
+    }
+}
+
+TEST(time_of_the_bootstrap_is_stored_with_or_without_a_quota_record)
+{
+    struct configuration c = three(1), back;
+    uint8_t bytes[CONFIGURATION_BYTES_MAX];
+    c.keys_max = UINT32_MAX;
+    c.constants.bootstrap_s = 4000000000;
+    c.format_level = 600;
+
+    for (uint64_t quota_bytes = 0; quota_bytes <= 1; quota_bytes++) {
+        c.quota = (struct quota_record){quota_bytes, quota_bytes, quota_bytes};
+        ck_assert_int_eq(configuration_read(bytes, configuration_write(&c, bytes), &back), 0);
+        ck_assert_uint_eq(back.constants.bootstrap_s, 4000000000);
+        ck_assert_uint_eq(back.keys_max, UINT32_MAX);
+        ck_assert_mem_eq(&back.quota, &c.quota, sizeof c.quota);
     }
 }
 

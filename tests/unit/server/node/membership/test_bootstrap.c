@@ -69,6 +69,51 @@ TEST(all_members_share_a_secret_that_no_other_cluster_has) /* H12 */
     cluster_close(cluster);
 }
 
+static void check_bootstrap_time(struct cluster *cluster, uint64_t earliest_ns)
+{
+    (void)leader_of(cluster);
+    ck_assert_uint_ge(constants_of(cluster, 0).bootstrap_s, earliest_ns / SECOND);
+    ck_assert_uint_le(constants_of(cluster, 0).bootstrap_s, cluster_wall_ns(cluster) / SECOND);
+}
+
+/* _i: the node with the wrong clock, and whether that is ahead */
+TEST_LOOP(one_wrong_clock_does_not_set_the_time_of_the_bootstrap, 0, 4) /* H12 */
+{
+    const int64_t day_ns = 86400 * (int64_t)SECOND;
+    struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(2)});
+    cluster_wall_clock(cluster, (unsigned)_i / 2, _i % 2 == 0 ? day_ns : -day_ns);
+    for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
+
+    check_bootstrap_time(cluster, cluster_wall_ns(cluster));
+    cluster_close(cluster);
+}
+
+TEST(a_bootstrap_that_was_interrupted_long_ago_gets_a_new_time)
+{
+    struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(2)});
+    for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
+    cluster_run(cluster, 1900 * CLUSTER_MS);
+    while (status_of(cluster, 0).identity.state != IDENTITY_PENDING) cluster_run(cluster, 20000);
+
+    for (unsigned i = 0; i < 3; i++) cluster_crash(cluster, i);
+    cluster_run(cluster, 120 * SECOND);
+    for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
+
+    check_bootstrap_time(cluster, cluster_wall_ns(cluster));
+    cluster_close(cluster);
+}
+
+TEST(a_cluster_below_level_600_has_no_time_of_its_bootstrap) /* H12 */
+{
+    struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 1, .seed = unit_seed(2)});
+    cluster_build_install(cluster, 0, (struct node_build){.levels = {400, 500}});
+    ck_assert(cluster_start(cluster, 0));
+
+    (void)leader_of(cluster);
+    ck_assert_uint_eq(constants_of(cluster, 0).bootstrap_s, 0);
+    cluster_close(cluster);
+}
+
 TEST(three_nodes_are_bootstrapped_once_and_elect_a_leader) /* I2 */
 {
     struct cluster *cluster = start(3, 1);
