@@ -263,6 +263,12 @@ static void call_server_progress(void *context)
     (void)context;
 }
 
+static int call_server_shows_faults(void *context)
+{
+    (void)context;
+    return true;
+}
+
 static const struct lockstep_state_calls state_calls = {
     .size = sizeof state_calls,
     .get = call_server_get,
@@ -284,8 +290,11 @@ static const struct lockstep_state_calls state_calls = {
 
 /* The secret is fixed, so that tests are repeatable. */
 static const uint8_t secret[LOCKSTEP_SECRET_BYTES];
-static const struct lockstep_host host = {
-    .size = sizeof host, .log = call_server_log, .secret = secret, .progress = call_server_progress};
+static const struct lockstep_host host = {.size = sizeof host,
+                                          .log = call_server_log,
+                                          .secret = secret,
+                                          .progress = call_server_progress,
+                                          .shows_faults = call_server_shows_faults};
 
 /* --- calls --- */
 

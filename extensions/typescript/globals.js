@@ -99,14 +99,14 @@ const crypto = {
     if (!/int/i.test(array[Symbol.toStringTag])) throw new TypeError('the argument must be a typed array of integers');
 
     const bytes = bytesOf(array);
-    for (let at = 0; at < bytes.length; at++) bytes[at] = host.random();
+    for (let at = 0; at < bytes.length; at++) bytes[at] = host.secretRandom();
     return array;
   },
 
   // Version 4: x is any hexadecimal digit, and y is 8, 9, a or b.
   randomUUID: () =>
     'xxxxxxxx-xxxx-4xxx-yxxx-xxxxxxxxxxxx'.replace(/[xy]/g, (place) =>
-      (place === 'x' ? host.random() & 15 : (host.random() & 3) | 8).toString(16),
+      (place === 'x' ? host.secretRandom() & 15 : (host.secretRandom() & 3) | 8).toString(16),
     ),
 };
 

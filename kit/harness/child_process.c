@@ -518,10 +518,12 @@ bool child_process_load(struct child_process *child, const struct machine_under_
 
 /* --- a log that the kit generates --- */
 
-static const struct runner_setup test_setup = {.sessions = {1, 1, SESSIONS_REPLIES_BYTES_MIN, 1, 0},
-                                               .constants = {LOCKSTEP_QUOTA_BYTES_DEFAULT, "the same in every test"},
-                                               .format_level = FORMAT_LEVEL,
-                                               .keeps_events = true};
+static const struct runner_setup test_setup = {
+    .sessions = {1, 1, SESSIONS_REPLIES_BYTES_MIN, 1, 0},
+    .constants = {LOCKSTEP_QUOTA_BYTES_DEFAULT, "the same in every test", CHILD_BOOTSTRAP_S},
+    .shows_faults = true,
+    .format_level = FORMAT_LEVEL,
+    .keeps_events = true};
 
 /* A payload is not NUL-terminated. Different bytes after the payload expose a state machine that reads past the end. */
 static void child_process_mark_end(const struct child_process *child, uint8_t *at)

@@ -96,6 +96,9 @@ struct child_setup {
     const char *state_directory; /* of SSTables, which the child may read; NULL = none. The page has a copy */
 };
 
+/* When the log that the kit generates begins: 2025-01-01 00:00 UTC. */
+enum { CHILD_BOOTSTRAP_S = 1735689600 };
+
 /* Where and when a generated command is applied. resumed_ns is the log time at which the last outage ended, or 0. */
 struct child_stamp {
     uint64_t position, time_ns, resumed_ns;

@@ -162,8 +162,8 @@ impl View {
     }
 
     /// The log time in ns since 1970, which is the same on every replica. A call that is not in the log, such as a
-    /// query, has the time of the newest command, or 0 before the first. For a linearizable query, that time is
-    /// normally under a second old.
+    /// query, has the time of the newest command, or of the bootstrap before the first. For a linearizable query, that
+    /// time is normally under a second old.
     pub fn time_ns(&self) -> u64 {
         self.command().time_ns
     }
@@ -456,7 +456,8 @@ pub struct Machine {
     pub on_answer: Option<fn(&State, &Job, answer: &[u8]) -> Result>,
     /// A job's last attempt has failed. Unless this call returns `Ok`, the job stays for `lockstep jobs --retry`.
     pub on_failure: Option<fn(&State, &Job, why: &str) -> Result>,
-    /// Create the initial state of a new cluster, at the time 0. A rejection keeps the state machine from starting.
+    /// Create the initial state of a new cluster, at the time of its bootstrap. A rejection keeps the state machine
+    /// from starting.
     pub init: Option<fn(&State) -> Result>,
     /// Adapt the map of another version, at an upgrade or a rollback. A rejection stops the upgrade.
     pub convert: Option<fn(&State, from_version: &str) -> Result>,

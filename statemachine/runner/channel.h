@@ -54,6 +54,7 @@ struct runner_setup {
     struct machine_constants constants;
     uint64_t cluster_id;   /* the cluster id in the bootstrap record */
     uint32_t format_level; /* likewise */
+    bool shows_faults;     /* see struct lockstep_host. This changes replies, so a real log never runs with it */
 
     bool restores;       /* the inbox begins with a snapshot; otherwise the state is empty and entry 1 comes first */
     bool converts;       /* another version wrote the snapshot, so the hash of its state cannot be checked */

@@ -48,6 +48,25 @@ static uint64_t machine_cluster_id(void *context)
     return ((struct runner *)context)->cluster_id;
 }
 
+static uint64_t machine_bootstrap_ns(void *context)
+{
+    return LOCKSTEP_SECONDS(((struct runner *)context)->setup.constants.bootstrap_s);
+}
+
+/* Each number comes from the host. A counter would repeat its values in a reader, which is a copy of this process. */
+static uint64_t machine_query_nonce(void *context)
+{
+    const struct runner *runner = context;
+    if (runner_in_query != runner || runner->env.random == NULL) return 0;
+
+    return runner->env.random(runner->env.context);
+}
+
+static int machine_shows_faults(void *context)
+{
+    return ((struct runner *)context)->setup.shows_faults;
+}
+
 struct lockstep_hash runner_state_hash(struct runner *runner)
 {
     if (runner->table.hash == NULL) return (struct lockstep_hash){0, 0};
@@ -883,7 +902,10 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
                                               .cluster_id = machine_cluster_id,
                                               .name_call = runner_profile_name_call,
                                               .end_call = runner_profile_end_call,
-                                              .should_return = runner_readers_should_return};
+                                              .should_return = runner_readers_should_return,
+                                              .bootstrap_ns = machine_bootstrap_ns,
+                                              .query_nonce = machine_query_nonce,
+                                              .shows_faults = machine_shows_faults};
     runner_profile_open(runner);
 
     int rc = sessions_open(&runner->setup.sessions, XXH3_64bits(constants->secret, sizeof constants->secret),

@@ -58,6 +58,9 @@ struct runner_env {
     /* A monotonic clock that times queries and runs. May be NULL. */
     uint64_t (*now_ns)(void *context);
 
+    /* An unpredictable number for a query, also in a reader. NULL = queries are repeatable. */
+    uint64_t (*random)(void *context);
+
     /* Whether there is enough free memory to triple the state (X11). State machine thread only. May be NULL. */
     bool (*has_memory)(void *context);
 

@@ -120,6 +120,10 @@ static int sql_vfs_seed(sqlite3_vfs *vfs, int count, char *ret)
     seed.key[0] ^= sql_hash(sql_call.subject);
     seed.key[1] ^= command->time_ns;
 
+    /* Equal queries can share all of that. */
+    const struct lockstep_host *host = sql_call.state->host;
+    if (LOCKSTEP_HAS(host, query_nonce)) seed.key[2] ^= host->query_nonce(host->context);
+
     memset(ret, 0, (size_t)count);
     memcpy(ret, &seed, MIN((size_t)count, sizeof seed));
     return count;

@@ -213,8 +213,8 @@ export class Simulation<Machine extends object> {
    * @param now where the clock begins, as in `lockstep machine run`
    */
   constructor(machine: Machine, now: Date | string = '2025-01-01T00:00Z') {
-    this.#start(machine, 'init');
     this.#state.nowMs = new Date(now).getTime();
+    this.#start(machine, 'init');
     this.advance(0);
   }
 

@@ -183,8 +183,20 @@ static void engine_begin(struct lockstep_state *state, uint64_t steps_max, bool 
 struct call {
     const char *kind; /* a Kind of lockstep-machine/serve.ts */
     bool visits_map;
+    bool answers_client;                        /* otherwise a rejection goes to an operator or into a dead letter */
     struct lockstep_bytes texts[ARGUMENTS_MAX]; /* the first also chooses the random numbers */
 };
+
+/* Reject the call because of run.fault, which is empty if the host has interrupted a query. */
+static int engine_reject_fault(const struct call *call)
+{
+    const struct lockstep_host *host = engine_state->host;
+    if (!call->answers_client || run.fault[0] == 0) return lockstep_reject(engine_state, LOCKSTEP_FAULTED, run.fault);
+
+    /* The operator gets the text instead of the client. */
+    if (LOCKSTEP_HAS(host, end_call)) host->end_call(host->context, LOCKSTEP_FAULTED, run.fault, strlen(run.fault));
+    return lockstep_reject(engine_state, LOCKSTEP_FAULTED, lockstep_fault_text(host, run.fault));
+}
 
 /* Call the bundle's dispatcher, and pass on its reply. Returns the handler's code, or LOCKSTEP_FAULTED. */
 static int engine_run(const struct call *call)
@@ -204,7 +216,7 @@ static int engine_run(const struct call *call)
     else if (run.has_rejected_promise || JS_IsJobPending(JS_GetRuntime(js)))
         fault_append("the call has used an async function or a promise, but a handler must finish at once; use a job "
                      "or a timer");
-    if (run.fault[0] != 0) return lockstep_reject(engine_state, LOCKSTEP_FAULTED, run.fault);
+    if (run.fault[0] != 0) return engine_reject_fault(call);
 
     /* The result is [code, reply]. */
     const int code = JS_VALUE_GET_INT(JS_GetPropertyUint32(js, result, 0));
@@ -221,7 +233,7 @@ static int engine_run(const struct call *call)
 static int engine_run_within_limits(const struct call *call)
 {
     if (setjmp(run.stop) == 0) return engine_run(call);
-    return lockstep_reject(engine_state, LOCKSTEP_FAULTED, run.fault);
+    return engine_reject_fault(call);
 }
 
 /* Run one call of any kind, and restore the heap afterwards. A call that may visit the whole map gets steps in
@@ -262,13 +274,13 @@ static void engine_name_call(struct lockstep_state *state, const char *kind, str
 static int engine_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
     engine_name_call(state, "command", command);
-    return engine_call(state, &(struct call){"command", .texts = {command}});
+    return engine_call(state, &(struct call){"command", .answers_client = true, .texts = {command}});
 }
 
 static int engine_query(struct lockstep_state *state, struct lockstep_bytes query)
 {
     engine_name_call(state, "query", query);
-    return engine_call(state, &(struct call){"query", .texts = {query}});
+    return engine_call(state, &(struct call){"query", .answers_client = true, .texts = {query}});
 }
 
 static int engine_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes data)
@@ -342,9 +354,10 @@ static int engine_tables(struct lockstep_state *state, struct lockstep_page *pag
 {
     const struct lockstep_bytes table = lockstep_text(page->table != NULL ? page->table : "");
     const struct lockstep_bytes direction = lockstep_text(page->reverse ? "reverse" : "");
+    const struct call call = {"tables", .answers_client = true, .texts = {table, page->id, page->after, direction}};
 
     engine_page = page;
-    const int code = engine_call(state, &(struct call){"tables", .texts = {table, page->id, page->after, direction}});
+    const int code = engine_call(state, &call);
     engine_page = NULL;
     return code;
 }

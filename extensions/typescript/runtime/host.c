@@ -313,6 +313,16 @@ static JSValue host_random(JSContext *js, JSValueConst self, int count, JSValueC
     return JS_NewUint32(js, random_next());
 }
 
+/* For `crypto`, whose numbers must be unpredictable. */
+static JSValue host_secret_random(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    if (engine_state != NULL) return host_random(js, self, count, arguments);
+
+    return JS_ThrowTypeError(js, "crypto works only in a handler, because top-level code would get the same numbers "
+                                 "in every cluster; create a key in init() and store it in a table, or load the "
+                                 "package with require() in the handler");
+}
+
 /* A string's UTF-8 as an ArrayBuffer. */
 static JSValue host_encode(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
 {
@@ -397,6 +407,7 @@ JSValue host_new_object(JSContext *js)
         {"stop", host_stop, 1},
         {"log", host_log, 1},
         {"random", host_random, 0},
+        {"secretRandom", host_secret_random, 0},
         {"encode", host_encode, 1},
         {"decode", host_decode, 2},
     };

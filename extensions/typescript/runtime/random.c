@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* random.c - the random numbers of a call, which are the same on every replica (TS3).
+/* random.c - the random numbers of a call. Those of a command are the same on every replica (TS3).
  *
  * The ChaCha20 key starts as the cluster's secret. It absorbs the call's identity 16 bytes at a time: each block's
  * output becomes the next key. The numbers of one call therefore reveal neither the secret nor the numbers of
@@ -69,7 +69,7 @@ static void random_absorb(const void *bytes, size_t count)
  * bytes. */
 static void random_make_key(void)
 {
-    /* The modules' top level runs before the secret is known, and uses a zero key. */
+    /* The modules' top level runs before the secret is known, and uses a zero key. Only Math.random() works there. */
     memset(generator.key, 0, sizeof generator.key);
     if (engine_state == NULL) return;
 
@@ -78,6 +78,11 @@ static void random_make_key(void)
     memcpy(generator.key, engine_state->host->secret, sizeof generator.key);
     random_absorb(call, sizeof call);
     random_absorb(generator.subject.at, generator.subject.count);
+
+    /* Equal queries can share all of that. Every other call has no nonce. */
+    const struct lockstep_host *host = engine_state->host;
+    const uint64_t nonce = LOCKSTEP_HAS(host, query_nonce) ? host->query_nonce(host->context) : 0;
+    if (nonce != 0) random_absorb(&nonce, sizeof nonce);
 }
 
 void random_begin(struct lockstep_bytes subject)

@@ -208,10 +208,12 @@ struct lockstep_turn {
     /* All zero for a client, a worker and a timer. For a returned message: the entity that did not handle the
      * message. */
     struct lockstep_address sender;
-    uint64_t time_ns;  /* log time, in ns since 1970 */
-    uint64_t position; /* of the command that caused the turn; a good seed for random numbers */
-    int32_t code;      /* for a returned message: the code of the rejection */
-    uint32_t steps;    /* not for handlers: the sandbox counts the work of a command or a tick here */
+    uint64_t time_ns; /* log time, in ns since 1970 */
+    /* Of the command that caused the turn. Clients can predict it, so never derive a token or a draw from it. Let a
+     * worker or a trusted client send random numbers instead. */
+    uint64_t position;
+    int32_t code;   /* for a returned message: the code of the rejection */
+    uint32_t steps; /* not for handlers: the sandbox counts the work of a command or a tick here */
     /* The name in the certificate of the client whose command caused the turn, directly or through other entities. ""
      * for a timer, and for a client without TLS. */
     const char *client;

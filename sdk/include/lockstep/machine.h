@@ -9,7 +9,7 @@
  * Determinism. Every replica applies the same commands in the same order. All replicas must reach the same state and
  * give the same replies, byte for byte. Therefore apply():
  *   - depends on nothing but the state, the command with its position, term, times and client, and the values
- *     `secret` and `first_quota_bytes` of struct lockstep_host, which are the same on every replica
+ *     `secret`, `first_quota_bytes` and `bootstrap_ns` of struct lockstep_host, which are the same on every replica
  *   - uses no clock, random numbers, environment, files, threads or memory addresses (not even to sort or to hash)
  *   - keeps all state in the state machine that open() returned, and none in static variables: a process may
  *     run several state machines
@@ -237,6 +237,19 @@ struct lockstep_host {
      * The result stays the same for the rest of an interrupted call. It is always 0 outside query() and serve(), and on
      * other threads. */
     int (*should_return)(void *context);
+
+    /* Since 0.6. When the cluster was bootstrapped, in ns since 1970, rounded down to a second. Like `secret`, this is
+     * the same on every replica and never changes. It is 0 in a cluster that was bootstrapped before 0.6. */
+    uint64_t (*bootstrap_ns)(void *context);
+
+    /* Since 0.6. In query() and serve() on a node, each call returns a new random number. Mix it into the seed of a
+     * generator, or else equal queries get equal numbers. It is 0 in all other calls and on other threads, and also in
+     * the kit, the simulator and a replay, which must be repeatable. */
+    uint64_t (*query_nonce)(void *context);
+
+    /* Since 0.6. Not 0 if the only client is the author, as in the kit. A reply may then contain the text of a fault.
+     * Elsewhere, give that text to end_call(), because it can quote data that the client must not see. */
+    int (*shows_faults)(void *context);
 };
 
 /* 128 bits that stand for the whole state. Equal states must have equal hashes on every host; different states

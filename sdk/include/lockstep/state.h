@@ -190,8 +190,9 @@ struct lockstep_managed {
     int (*on_failure)(struct lockstep_state *state, const struct lockstep_job *job,
                       struct lockstep_bytes why) LOCKSTEP_OPTIONAL;
 
-    /* Create the initial state of a new cluster, such as a timer that repeats. The time is 0, so such a timer fires
-     * immediately. No quota applies, and events are dropped. A rejection keeps the state machine from starting. */
+    /* Create the initial state of a new cluster, such as a timer that repeats. The time is that of the bootstrap
+     * (host->bootstrap_ns). No quota applies, and events are dropped. A rejection keeps the state machine from
+     * starting. */
     int (*init)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
 
     /* Adapt the map of a version with another `version` text. Runs once, at an upgrade or a rollback, before any other
@@ -526,6 +527,14 @@ static inline const char *lockstep_json_string(struct lockstep_state *state, str
 static inline bool lockstep_should_return(struct lockstep_state *state)
 {
     return LOCKSTEP_HAS(state->host, should_return) && state->host->should_return(state->host->context) != 0;
+}
+
+/* What to tell a client about a fault with this text, which could quote any of your data. That is the text itself in
+ * the kit, and a fixed sentence on a node. Report the text with `end_call` of machine.h. */
+static inline const char *lockstep_fault_text(const struct lockstep_host *host, const char *why)
+{
+    if (LOCKSTEP_HAS(host, shows_faults) && host->shows_faults(host->context) != 0) return why;
+    return "the handler has failed; an operator can see why with `lockstep machine calls`";
 }
 
 /* --- monitoring --- */

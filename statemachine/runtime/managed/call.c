@@ -473,7 +473,7 @@ static const struct lockstep_state_calls managed_calls = {
 struct lockstep_state *managed_call_begin(struct managed_call *call, const struct lockstep_command *command,
                                           bool may_change)
 {
-    call->no_command.time_ns = managed_of_call(call)->time_ns;
+    if (command == NULL) call->no_command.time_ns = managed_now_ns(managed_of_call(call));
     call->interface.command = command != NULL ? command : &call->no_command;
     call->interface.call = NULL;
     call->is_open = true;

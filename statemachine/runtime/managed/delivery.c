@@ -312,8 +312,11 @@ int32_t managed_finish_job(struct managed *managed, const struct pb_finish_reque
     else if (!delivery_settle(managed, &delivery, before_bytes, row, delivery_encode(managed, &delivery, "")))
         return 0;
 
-    /* Tell the worker why the answer became a dead letter. */
-    return REPLY(managed, &(struct pb_finish_response){slice_of(managed->why[0] != 0 ? managed->why : "kept")});
+    /* Tell the worker why the answer became a dead letter. Only the dead letter has the text of a handler's fault. */
+    const char *why = managed->why[0] != 0 ? managed->why : "kept";
+    if (code == 0 && delivery.message.code == LOCKSTEP_FAULTED)
+        why = lockstep_fault_text(managed->call.interface.host, why);
+    return REPLY(managed, &(struct pb_finish_response){slice_of(why)});
 }
 
 /* --- the dry run of an upgrade --- */

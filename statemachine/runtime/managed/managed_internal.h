@@ -99,6 +99,16 @@ static inline struct lockstep_bytes bytes_of_slice(struct slice word)
     return (struct lockstep_bytes){word.data, word.size};
 }
 
+/* The time of a call that is not in the log: that of the last command, or else of the bootstrap. The latter stays out of
+ * managed->time_ns, where a first command with a slightly earlier time would look like a rewind. */
+static inline uint64_t managed_now_ns(const struct managed *managed)
+{
+    const struct lockstep_host *host = managed->call.interface.host;
+    if (managed->time_ns != 0 || !LOCKSTEP_HAS(host, bootstrap_ns)) return managed->time_ns;
+
+    return host->bootstrap_ns(host->context);
+}
+
 /* --- call.c --- */
 
 void managed_call_open(struct managed_call *call, const struct lockstep_host *host);

@@ -114,7 +114,7 @@ static int32_t managed_page_fill(struct managed *managed, struct managed_page *p
 {
     struct managed_call *call = &managed->call;
     const struct lockstep_command asker = {
-        .size = sizeof asker, .time_ns = managed->time_ns, .client = managed->client};
+        .size = sizeof asker, .time_ns = managed_now_ns(managed), .client = managed->client};
     if (!LOCKSTEP_HAS(managed->definition, tables)) return 0;
 
     page->managed = managed;

@@ -619,6 +619,27 @@ TEST(init_makes_the_state_of_a_new_cluster_only)
     ck_assert_str_eq(logged, "init() has failed with code 4: no start\n");
 }
 
+static uint64_t bootstrap_at_500(void *context)
+{
+    (void)context;
+    return 500;
+}
+
+TEST(calls_before_the_first_command_see_the_time_of_the_bootstrap)
+{
+    void *opened;
+    machine.host.bootstrap_ns = bootstrap_at_500;
+    asked("client", 0, " at 500");
+
+    init_script = "client, return 4";
+    ck_assert_int_eq(table.open(&machine.host, &opened), LOCKSTEP_EINVAL);
+    ck_assert_str_eq(logged, "init() has failed with code 4:  at 500\n");
+
+    /* A host of 0.5 has a shorter struct. */
+    machine.host.size = offsetof(struct lockstep_host, bootstrap_ns);
+    asked("client", 0, " at 0");
+}
+
 /* --- MS14: jobs --- */
 
 static const char *finish(const char *id, struct slice answer)
@@ -659,6 +680,14 @@ TEST(a_refused_answer_is_a_dead_letter_and_is_sent_again_under_its_workers_name)
     operates(".again 2", "");
     ck_assert_str_eq(events, "q/2-0-0 by ada=two ");
     ck_assert_uint_eq(figures().jobs, 0);
+}
+
+TEST(only_the_dead_letter_has_the_text_of_a_fault_in_an_answer)
+{
+    says("job q one", 0, "1-0-0 ");
+    operates(".take q", "1-0-0 1 one");
+    ck_assert_str_eq(finish("1-0-0", slice_of("reject 1002 private")), lockstep_fault_text(&machine.host, ""));
+    shows(".dead-letters", "1 1 answer - 1002 q 1-0-0 one reject 1002 private private\n{\"next\":0}");
 }
 
 TEST(an_answer_that_is_too_long_or_is_a_message_never_reaches_the_machine)

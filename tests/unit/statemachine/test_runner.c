@@ -729,12 +729,13 @@ TEST(session_limits_out_of_range_are_refused_before_the_machine_is_opened)
 TEST(the_machine_gets_the_constants_of_its_cluster) /* H12 */
 {
     rig_open(&rig);
-    rig.setup.constants = (struct machine_constants){5 << 20, {1, [LOCKSTEP_SECRET_BYTES - 1] = 2}};
+    rig.setup.constants = (struct machine_constants){5 << 20, {1, [LOCKSTEP_SECRET_BYTES - 1] = 2}, 7};
     rig_start(&rig);
     const struct lockstep_host *host = rig_probe()->host;
     ck_assert(LOCKSTEP_HAS(host, secret));
     ck_assert_mem_eq(host->secret, rig.setup.constants.secret, LOCKSTEP_SECRET_BYTES);
     ck_assert_uint_eq(host->first_quota_bytes, 5 << 20);
+    ck_assert_uint_eq(host->bootstrap_ns(host->context), 7000000000);
     rig_close(&rig);
 }
 

@@ -7,6 +7,7 @@ import json
 import pathlib
 import sqlite3
 import subprocess
+import time
 
 import grpc
 from harness import process, settings
@@ -412,6 +413,23 @@ class InACluster(SqlCase):
             before = reader_page_faults(node)
             self.assertEqual(node.read(statement.encode()).reply, reply)
             self.assertGreater(reader_page_faults(node), before, statement)
+
+    def test_equal_queries_get_different_random_numbers(self):  # SQ4
+        self.nodes = self.cluster(nodes=1, machine="sql")
+        node = self.nodes.start().ready()
+        self.assertEqual(len({node.read(b"SELECT hex(randomblob(16))").reply for _ in range(10)}), 10)
+
+    def test_the_first_migrations_see_the_time_of_the_bootstrap(self):
+        self.kit("machine", "new", "--sql", "seats")
+        script = "INSERT INTO holds VALUES('1', 'staff', datetime())"
+        self.file("seats.c").write_text(self.file("seats.c").read_text().replace("    NULL,", f'"{script}", NULL'))
+        self.kit("machine", "build", "seats.c")
+        self.assertIn("staff since 2025-01-01 00:00:00", self.answers(["? list"], "./seats.so")[0][1])
+
+        before = time.strftime("%F %T", time.gmtime(time.time() - 1))
+        self.nodes = self.cluster(nodes=1, machine=self.file("seats.so"))
+        since = self.nodes.start().ready().read(b"list").reply.decode().split("since ")[1].strip()
+        self.assertTrue(before <= since <= time.strftime("%F %T", time.gmtime()), since)
 
     def test_a_small_initial_quota_lowers_the_write_limit(self):  # MS17
         self.nodes = self.cluster(nodes=1, machine="sql", sections={"runner": {"memory": "80MiB"}})

@@ -9,6 +9,7 @@ import pathlib
 import re
 import shutil
 import urllib.request
+import uuid
 
 from harness import process, settings, typescript
 from harness.case import Case, full_length_only, main
@@ -62,6 +63,20 @@ class Engine(Project):
         self.assertIn("log:     at vandal.ts:43", self.machine("run", file, "vandal.txt", "--call-timeout", "60s"))
         self.assertRegex(self.machine("check", file), r"\Avandal \S+, managed machine: 0 errors\n\Z")
         self.assertNotRegex(self.succeed("nm", "--undefined-only", file), r"\b(sin|pow|exp|gettimeofday|localtime_r)\b")
+
+    def test_crypto_throws_at_the_top_level_but_works_in_a_schema_and_in_a_required_package(self):
+        pathlib.Path(self.directory, "eager.js").write_text("export const id = crypto.randomUUID();")
+        source = """import * as z from 'zod';
+            const errors = [() => crypto.randomUUID(), () => crypto.getRandomValues(new Uint8Array(1))].map((call) => {
+              try { return call(); } catch (error) { return String(error); }
+            });
+            export const top = command(() => errors);
+            export const filled = command(z.object({ id: z.string().default(() => crypto.randomUUID()) }), (a) => a.id);
+            export const required = command(() => require('./eager.js').id);"""
+
+        top, *ids = self.replies(self.build("ids", HEAD + source), "top", *["filled {}", "required"] * 2)
+        self.assertEqual(top.count("TypeError: crypto works only in a handler"), 2)
+        self.assertEqual(len({uuid.UUID(json.loads(text)) for text in ids}), 4)
 
     def test_the_patches_correct_the_answers_of_quickjs(self):
         self.assertEqual(self.replies(self.build("patched"), "wrong"), ["[]"])
@@ -208,6 +223,15 @@ class InACluster(Project):
         before = reader_page_faults(leader)
         self.assertEqual(leader.read(b"longSearch").reply, b"1")
         self.assertGreater(reader_page_faults(leader), before)
+
+        tokens = [token for query in [b"token", b"slowToken"] * 3 for token in json.loads(leader.read(query).reply)]
+        self.assertEqual(len(set(tokens)), 12)
+
+        failure = leader.read(b"leak")
+        self.assertEqual(failure.code, 1002)
+        self.assertRegex(failure.reply, rb"\Athe handler has failed; [^:]*\Z")
+        calls = ("calls", "--to", leader.client_endpoint)
+        until(lambda: re.search(r"(?s)leak.*property 'field'.*vandal\.ts:14", self.machine(*calls)), 60, "it is listed")
 
         mistakes = re.findall(r"export const (\w+) = vandalise", pathlib.Path(self.directory, "vandal.ts").read_text())
         randoms = set()

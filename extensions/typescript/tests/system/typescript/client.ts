@@ -27,7 +27,7 @@ await assert.rejects(
 await assert.rejects(vandal.command('add'), { code: Code.MALFORMED });
 // @ts-expect-error: a query is no command
 await assert.rejects(vandal.command('peek'), { code: Code.MALFORMED });
-await assert.rejects(vandal.command('exception'), { code: Code.FAULTED, reason: /at inner \(vandal\.ts:14\)/ });
+await assert.rejects(vandal.command('exception'), { code: Code.FAULTED, reason: /^the handler has failed; [^:]*$/ });
 
 const all = await vandal.watch('notes');
 const one = await vandal.watch('notes', { id: 'sum' });

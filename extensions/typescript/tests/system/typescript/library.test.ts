@@ -33,6 +33,14 @@ function machineOf<Exports extends object>(exports: Exports) {
   };
 }
 
+test('init() sees the time at which the simulation begins', () => {
+  const starts = table<{ id: number; at: Date }>();
+  const { module } = machineOf({ starts, init: () => void starts.put({ id: 1, at: new Date() }) });
+
+  const app = new Simulation(module, '2030-01-07T09:00Z');
+  assert.deepEqual(app.rows('starts'), [{ id: 1, at: app.now }]);
+});
+
 test('every range of every index is that of a sorted array', () => {
   const app = new Simulation(model);
   const first = Number(process.env.LOCKSTEP_SEED ?? 1) % 1e9;

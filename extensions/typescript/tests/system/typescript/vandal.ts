@@ -111,3 +111,9 @@ export const longSearch = query(() => {
   const zeros = new Array(100_000).fill(0);
   return Array.from({ length: 200 }, (_, number) => zeros.includes(number)).filter(Boolean).length;
 });
+export const token = query(() => [crypto.randomUUID(), Math.random()]);
+export const slowToken = query(() => {
+  for (const zeros = new Array(100_000).fill(0); count < 200; count++) zeros.includes(1);
+  return [crypto.randomUUID(), Math.random()];
+});
+export const leak = query(() => inner({}));
