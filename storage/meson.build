@@ -18,6 +18,7 @@ lib_storage = static_library(
   'machine_change.c',
   'disk_posix.c',
   'backup/restore.c',
+  'backup/retention.c',
   'log/frame.c',
   'directory/identity.c',
   'directory/inspect.c',

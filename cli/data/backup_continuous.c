@@ -33,6 +33,7 @@
 #include "lockstep/machine.h"
 #include "storage/backup/follow.h"
 #include "storage/backup/incarnation_order.h"
+#include "storage/backup/retention.h"
 
 /* --- follow --- */
 
@@ -69,6 +70,8 @@ static struct {
     uint64_t due_ns;                  /* when the next round starts */
     uint64_t failed_for_ns;           /* the duration of the last round, if it failed; otherwise 0 */
     uint64_t complained_ns;           /* when the lack of restore points was last logged */
+    uint64_t keep_complained_ns;      /* when the failure to record the retention period was last logged */
+    bool has_recorded_keep;           /* the directory has this process's retention period */
     bool has_begun;                   /* a log has been copied at least once */
     bool has_folder;                  /* round_take_folder() has succeeded */
     bool stops;                       /* a signal or a fatal error ends the process */
@@ -547,12 +550,41 @@ static int followers_end(int code)
     return code;
 }
 
+/* Say how far back the backup will reach, because the command line need not show it. */
+static void followers_log_keep(void)
+{
+    char text[BACKUP_WHY_BYTES] = "";
+    const bool is_known = backup.options.keep_ns != RETENTION_UNKNOWN;
+    if (is_known)
+        text_append(text, sizeof text, "the retention period of %s is %s", backup.options.directory,
+                    text_write_duration(backup.options.keep_ns).text);
+    else
+        text_append(text, sizeof text,
+                    "%s records no retention period, and may have had a longer one than the default; nothing expires "
+                    "until you run this command with --keep",
+                    backup.options.directory);
+    follower_log(is_known ? "info" : "warn", "retention", text);
+}
+
+/* Record the retention period in the directory. It may shorten `previous_ns` only once a copy has shown that the
+ * directory belongs to this cluster (BK3). A failure does not stop the backup, whose expiry may free the disk. */
+static void followers_record_keep(uint64_t previous_ns)
+{
+    const struct follow_options *o = &backup.options;
+    char why[BACKUP_WHY_BYTES];
+    if (backup.has_recorded_keep || o->keep_ns == RETENTION_UNKNOWN) return;
+    if (!backup.has_begun && o->keep_ns <= previous_ns) return;
+
+    const int rc = retention_store(o->disk, o->directory, o->keep_ns, why, sizeof why);
+    follower_log_outcome(&backup.keep_complained_ns, "", "the retention period is not recorded", NULL, rc, why);
+    backup.has_recorded_keep = rc == 0;
+}
+
 static int backup_follow_run(struct cli *cli)
 {
     const uint64_t day_ns = LOCKSTEP_SECONDS(86400);
     struct follow_options *options = &backup.options;
-    *options =
-        (struct follow_options){.base_every_ns = day_ns, .keep_ns = 7 * day_ns, .base_after_bytes = UINT64_C(1) << 30};
+    *options = (struct follow_options){.base_every_ns = day_ns, .base_after_bytes = UINT64_C(1) << 30};
     backup.every_ns = LOCKSTEP_SECONDS(1);
 
     int code = cli_duration(cli, FOLLOW_EVERY, LOCKSTEP_MILLISECONDS(50), LOCKSTEP_SECONDS(120), &backup.every_ns);
@@ -562,9 +594,20 @@ static int backup_follow_run(struct cli *cli)
     if (code == EXIT_OK) code = cli_duration(cli, FOLLOW_KEEP, LOCKSTEP_SECONDS(1), 3650 * day_ns, &options->keep_ns);
     if (code != EXIT_OK) return code;
 
+    const uint64_t previous_ns = retention_read(disk_posix(), cli->words[0], cli_wall_ns());
+    if (cli->values[FOLLOW_KEEP] == NULL) options->keep_ns = previous_ns;
+
     code = followers_begin(cli, cli->words[0]);
-    while (code == EXIT_OK && follower_step(NULL)) followers_maintain();
-    if (code == EXIT_OK && backup.final == 0 && !followers_have_bases())
+    if (code != EXIT_OK) return followers_end(code);
+
+    followers_log_keep();
+    followers_record_keep(previous_ns);
+    while (follower_step(NULL)) {
+        followers_record_keep(previous_ns);
+        followers_maintain();
+    }
+
+    if (backup.final == 0 && !followers_have_bases())
         code = cli_fail(cli, EXIT_FAILED, cli->command->name, "start it again, and wait for the base",
                         "stopped without a base, so the newest log cannot be restored");
     return followers_end(code);
@@ -625,7 +668,8 @@ static const struct cli_flag follow_flags[] = {
     [FOLLOW_BASE_AFTER] =
         {"base-after", "SIZE",
          "also take a base backup after this much log, or four times the base size if that is more; default: 1GiB"},
-    [FOLLOW_KEEP] = {"keep", "TIME", "retention period: how far back you can restore; default: 7d"},
+    [FOLLOW_KEEP] = {"keep", "TIME",
+                     "retention period: how far back you can restore; default: the last one of DIR, or 7d"},
     {NULL, NULL, NULL},
 };
 
@@ -640,6 +684,7 @@ const struct command command_backup_follow = {
                "The backup resumes after a failover or a restart. If the members have already compacted the next "
                "entries, it reports the gap and takes a new base backup. Only files that end in .new ever change, "
                "and no two hosts use a name for different contents, so you can copy DIR with any tool.\n"
+               "DIR remembers --keep, so only that flag shortens the retention period.\n"
                "With shards, DIR holds all shards, and each round adds a consistent restore point without blocking "
                "clients.\n"
                "On SIGTERM or Ctrl-C, the command copies the log one last time and exits.\n"

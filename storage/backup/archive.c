@@ -235,6 +235,7 @@ static int archive_base_insert(struct archive *a, const struct backup_head *head
                                       .made_ns = head->made_ns,
                                       .snapshot_bytes = head->snapshot.bytes + backup_head_pairs_bytes(head),
                                       .first_cluster_id = head->bootstrap.cluster_id,
+                                      .has_old_runtime = backup_head_has_old_runtime(head),
                                       .configuration_index = head->configuration.index,
                                       .cluster_id = is_first ? head->bootstrap.cluster_id : configuration->cluster_id,
                                       .incarnation = is_first ? 1 : configuration->incarnation};
@@ -884,7 +885,7 @@ int archive_ranges(struct archive *a, struct buffer *ret, char *why, size_t why_
     const struct archive_base *bases = archive_bases(a);
     buffer_open(ret, LIST_BYTES_MAX);
     for (size_t i = 0, count = archive_base_count(a); i < count; i++) {
-        if (archive_base_is_outdated(a, &bases[i])) continue;
+        if (bases[i].has_old_runtime || archive_base_is_outdated(a, &bases[i])) continue;
 
         /* The range extends from the base to its reach, the last entry before a gap in the log files. The names give
          * only that entry's index, so read the last file for the position and time. If that file is corrupt, end the

@@ -2,6 +2,7 @@
 /* archive.h - the files of a continuous backup. Each incarnation of the cluster has an archive in its own directory:
  *
  *   DIR/lock
+ *   DIR/keep-SECONDS                                    the retention period (retention.h)
  *   DIR/CLUSTERID/base-INDEX-WRITER                     a backup (backup.h) with the snapshot of that entry
  *                 log-FIRST-LAST-SECONDS-WRITER         these log entries; SECONDS is their earliest log time
  *                 log-FIRST-LAST-SECONDS-WRITER-change  the same, with a skip or an upgrade among the entries
@@ -54,6 +55,7 @@ struct archive_base {
     struct archive_origin origin;
     uint64_t made_ns, snapshot_bytes;
     uint64_t first_cluster_id; /* of the bootstrap record, and so the same in all incarnations */
+    bool has_old_runtime;      /* this release cannot restore the snapshot, whichever log follows it (U9) */
 
     /* Of the configuration at the snapshot. A new incarnation inherits its first snapshot from an earlier one. */
     raft_index configuration_index;
@@ -213,7 +215,8 @@ struct archive_range {
     size_t bases, logs; /* numbers of files */
 };
 
-/* Find the ranges, the oldest first. The caller closes *ret. Errors as archive_log_read(). */
+/* Find the ranges that this release can restore, the oldest first. The caller closes *ret. Errors as for
+ * archive_log_read(). */
 int archive_ranges(struct archive *archive, struct buffer *ret, char *why, size_t why_capacity);
 
 /* Check every byte of every file, and that the files continue each other. Errors as archive_log_read(). */

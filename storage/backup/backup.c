@@ -199,6 +199,18 @@ int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, con
     return 0;
 }
 
+const char *backup_summary_too_old(const struct backup_summary *summary)
+{
+    return version_needs_too_old(&summary->versions, summary->configuration.configuration.format_level);
+}
+
+bool backup_head_has_old_runtime(const struct backup_head *head)
+{
+    struct backup_summary summary;
+    backup_summary_begin(&summary, head);
+    return summary.versions.has_old_runtime;
+}
+
 int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *ret)
 {
     int rc = entry_header_read(bytes, count, ret);

@@ -78,6 +78,11 @@ typedef void backup_progress_fn(const char *stage, uint64_t done, uint64_t total
 void backup_summary_begin(struct backup_summary *summary, const struct backup_head *head);
 int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, const struct entry_header *header);
 
+/* Why this release cannot restore a backup with this summary, as for version_needs_too_old(); NULL = it can. */
+const char *backup_summary_too_old(const struct backup_summary *summary);
+/* Whether the snapshot's runtime is too old for this release. No later entry can change that, unlike a format level. */
+bool backup_head_has_old_runtime(const struct backup_head *head);
+
 /* Read and check the log entry at the beginning of these bytes. EINVAL: the entry is incomplete; ECORRUPT;
  * EVERSION: the entry, or the configuration in it, needs the level ret->version. */
 int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *ret);

@@ -104,6 +104,13 @@ static int fetch_other_format(struct backup_fetch *f, uint32_t version)
     return text_fail(LOCKSTEP_EVERSION, f->why, f->why_capacity, "the cluster %s", format_refusal(version).text);
 }
 
+/* Apply the check of a restore, so that no backup succeeds that this release would reject (U9). */
+static int fetch_check_age(struct backup_fetch *f, const struct backup_summary *summary)
+{
+    const char *reason = backup_summary_too_old(summary);
+    return reason == NULL ? 0 : text_fail(LOCKSTEP_EVERSION, f->why, f->why_capacity, "the cluster %s", reason);
+}
+
 int backup_fetch_head(struct backup_fetch *f, raft_index index_min, struct backup_head *ret)
 {
     struct backup_answer answer;
@@ -116,7 +123,11 @@ int backup_fetch_head(struct backup_fetch *f, raft_index index_min, struct backu
 
     ret->made_ns = f->client->wall_ns();
     ret->last = ret->snapshot.base.index;
-    return 0;
+    if (!backup_head_has_old_runtime(ret)) return 0;
+
+    struct backup_summary summary;
+    backup_summary_begin(&summary, ret);
+    return fetch_check_age(f, &summary);
 }
 
 /* Check the entries in `bytes` from *whole on, up to entry `last`, and advance *whole and *base past them. */
@@ -302,6 +313,7 @@ int backup_fetch_whole(struct backup_fetch *f, const struct backup_head *head, c
     if (rc == 0) rc = fetch_copy_pairs(f, &w, ret);
     if (rc == 0) rc = fetch_copy_snapshot(f, &w, ret);
     if (rc == 0) rc = fetch_copy_log(f, &w, ret);
+    if (rc == 0 && !f->is_base) rc = fetch_check_age(f, ret);
 
     /* The plugins come last, because only the log tells which are needed. */
     for (unsigned i = 0; rc == 0 && i < ret->versions.count; i++)

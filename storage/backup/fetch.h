@@ -74,6 +74,7 @@ struct backup_fetch {
     uint64_t asked_ns, time_ns;
     uint64_t state_bytes; /* the size of the member's stored state; 0 = not known */
     bool wants_snapshot;  /* a member that has no head that is new enough shall take a snapshot */
+    bool is_base;         /* the caller stores the log after this backup, and checks where that ends */
 };
 
 /* Errors of all functions: those of `ask`; EFOREIGN: the cluster has a different id now; EPROTO, EVERSION: an answer
@@ -87,7 +88,8 @@ int backup_fetch_newest(struct backup_fetch *fetch, bool is_stale);
  * commands. */
 int backup_fetch_await_applied(struct backup_fetch *fetch);
 
-/* Get the head of a backup that ends with a member's newest snapshot, which must reach `index_min`. */
+/* Get the head of a backup that ends with a member's newest snapshot, which must reach `index_min`.
+ * EVERSION: this release could not restore that snapshot. */
 int backup_fetch_head(struct backup_fetch *fetch, raft_index index_min, struct backup_head *ret);
 
 /* Append whole, checked log entries to `to`, from the entry after *base on, and move *base. Ends at entry `last`, or
@@ -99,7 +101,8 @@ int backup_fetch_entries(struct backup_fetch *fetch, struct entry_base *base, ra
 int backup_fetch_file(struct backup_fetch *fetch, const struct version_id *id, struct version_file *ret);
 
 /* Write the backup that has this head. Also returns the errors of a backup_writer.
- * EGONE: the snapshot was replaced or taken back meanwhile; start over with a new head. */
+ * EGONE: the snapshot was replaced or taken back meanwhile; start over with a new head.
+ * EVERSION: this release could not restore the backup. */
 int backup_fetch_whole(struct backup_fetch *fetch, const struct backup_head *head, const struct backup_target *target,
                        struct backup_summary *ret);
 

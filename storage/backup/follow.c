@@ -26,6 +26,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/backup/incarnation_order.h"
+#include "storage/backup/plan.h"
 
 enum {
     LOG_PER_SNAPSHOT = 4, /* log growth alone makes a base due no sooner than at this multiple of the snapshot's size */
@@ -46,7 +47,7 @@ struct backup_follow {
     struct archive archive;
     uint64_t writer;          /* in the names of log files */
     struct entry_base cursor; /* the next log file begins after this entry */
-    raft_index unbroken;      /* all entries after this index, up to the cursor, are in log files */
+    raft_index unbroken;      /* the log after this index, up to the cursor, has no gap or other known fault */
     uint64_t bytes_since_base;
     uint64_t base_again_ns; /* after a failure, no base is fetched before this time */
     raft_index checked;     /* 1 + the index of the newest base that this process has written or verified; 0 = none */
@@ -132,12 +133,12 @@ void backup_follow_close(struct backup_follow *f)
 }
 
 /* Return the newest base from which `position` can be restored, or NULL. Only bases after the newest gap count, and
- * only those that no later skip or upgrade has invalidated. */
+ * only those that this release can restore, and that no later skip or upgrade has invalidated. */
 static const struct archive_base *follow_base_for(const struct backup_follow *f, log_position position)
 {
     for (size_t i = archive_base_count(&f->archive); i-- > 0;) {
         const struct archive_base *base = &archive_bases(&f->archive)[i];
-        if (base->snapshot.next_position - 1 > position) continue;
+        if (base->snapshot.next_position - 1 > position || base->has_old_runtime) continue;
         if (base->snapshot.index >= f->unbroken && !archive_base_is_outdated(&f->archive, base)) return base;
     }
     return NULL;
@@ -200,6 +201,20 @@ static int follow_check_owner(struct backup_follow *f, const struct buffer *fold
     return text_fail(LOCKSTEP_EEXIST, f->fetch.why, f->fetch.why_capacity,
                      "%s: contains the backup of another cluster, not of this cluster %s; specify another directory",
                      f->options.directory, head->bootstrap.cluster);
+}
+
+/* Before continuing an archive whose newest base this release cannot restore, check that the cluster has a
+ * better snapshot. Otherwise the directory must stay as it is, for the release that has written it. EVERSION. */
+static int follow_check_cluster_age(struct backup_follow *f, const struct archive_folder *folder)
+{
+    struct archive archive;
+    const int rc = archive_load(&archive, f->options.disk, folder->path.text, f->fetch.why, f->fetch.why_capacity);
+    const size_t count = archive_base_count(&archive);
+    const bool is_too_old = count > 0 && archive_bases(&archive)[count - 1].has_old_runtime;
+    archive_close(&archive);
+
+    struct backup_head head;
+    return rc == 0 && is_too_old ? backup_fetch_head(&f->fetch, 0, &head) : rc;
 }
 
 /* Keep release 0.4 from restoring any incarnation in the directory, because it would miss the newest files. */
@@ -281,15 +296,19 @@ static int follow_attach(struct backup_follow *f)
     struct backup_head head;
     struct buffer folders;
     const struct archive_folder folder = archive_folder_of(o->directory, f->fetch.cluster_id);
-    bool is_new = true;
+    const struct archive_folder *existing = NULL;
 
     f->folder.cluster_id = 0;
     int rc = archive_folders(o->disk, o->directory, &folders, why, why_capacity);
-    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_folder, folders); i++)
-        if (ARCHIVE_ITEMS(struct archive_folder, folders)[i].cluster_id == folder.cluster_id) is_new = false;
+    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_folder, folders); i++) {
+        const struct archive_folder *other = &ARCHIVE_ITEMS(struct archive_folder, folders)[i];
+        if (other->cluster_id == folder.cluster_id) existing = other;
+    }
+    const bool is_new = existing == NULL;
 
     if (rc == 0 && is_new) rc = backup_fetch_head(&f->fetch, 0, &head);
     if (rc == 0 && is_new && !o->takes_any_cluster) rc = follow_check_owner(f, &folders, &head);
+    if (rc == 0 && !is_new) rc = follow_check_cluster_age(f, existing);
     if (rc == 0) rc = follow_mark_continued(f, &folders);
     buffer_close(&folders);
 
@@ -603,6 +622,29 @@ static bool follow_base_check(struct backup_follow *f, struct archive *a, struct
     return false;
 }
 
+/* Check a base that this process has not written, and then the log and the plugins after it, as a restore would. If the
+ * restore would fail, only a later base counts from now on. Returns whether the restore would succeed. */
+static bool follow_restore_check(struct backup_follow *f, struct archive_base base)
+{
+    if (!follow_base_check(f, &f->archive, base, true)) return false;
+
+    const struct archive_folder folder = f->folder;
+    const struct archive_path path = archive_base_path(&f->archive, base.snapshot.index, base.origin);
+    const raft_index last = f->cursor.index;
+    char why[STORAGE_PATH_BYTES_MAX + 512];
+    const int rc = backup_plan_check(f->options.disk, folder.path.text, path.text, last, follow_on_progress,
+                                     &f->options, why, sizeof why);
+    if (folder.cluster_id != f->folder.cluster_id) return false;
+
+    /* Other errors say nothing about the content, so the check is repeated. */
+    if (rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_EGONE && rc != LOCKSTEP_EVERSION) return rc == 0;
+
+    follow_notify(f, FOLLOW_CORRUPT, "a new base is needed, because a restore would fail: %s", why);
+    f->unbroken = MAX(f->unbroken, MAX(last, base.snapshot.index + 1));
+    f->base_again_ns = 0;
+    return false;
+}
+
 /* --- expiry --- */
 
 /* Queue a file for removal by backup_follow_maintain(). */
@@ -809,7 +851,8 @@ static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char
                                  .why = why,
                                  .why_capacity = why_capacity,
                                  .cluster_id = f->folder.cluster_id,
-                                 .wants_snapshot = f->needs_base};
+                                 .wants_snapshot = f->needs_base || follow_base(f) == NULL,
+                                 .is_base = true};
     struct backup_head head;
     struct backup_summary summary;
 
@@ -828,7 +871,7 @@ static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char
 
     f->bytes_since_base = 0;
     f->needs_base = f->base_is_too_large = false;
-    f->checked = head.last + 1;
+    if (backup_summary_too_old(&summary) == NULL) f->checked = head.last + 1; /* or else the later log decides */
     follow_notify(f, FOLLOW_BASE, "%s has the state after position %" PRIu64 ", %" PRIu64 " bytes", path.text,
                   summary.base.next_position - 1, summary.bytes);
 
@@ -851,11 +894,14 @@ int backup_follow_maintain(struct backup_follow *f, char *why, size_t why_capaci
     if (f->folder.cluster_id == 0) return 0;
     follow_merge(f);
 
-    /* Verify the newest base once per process. After that, only check that the file still exists. */
+    /* Verify a restore from the newest base once per process. After that, only check that the base exists. */
     const struct archive_base *base = follow_base(f);
     if (base != NULL) {
         raft_index index = base->snapshot.index;
-        if (follow_base_check(f, &f->archive, *base, f->checked != index + 1)) f->checked = index + 1;
+        if (f->checked == index + 1)
+            (void)follow_base_check(f, &f->archive, *base, false);
+        else if (follow_restore_check(f, *base))
+            f->checked = index + 1;
         base = follow_base(f);
     }
     if (f->folder.cluster_id == 0) return 0;

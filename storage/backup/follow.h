@@ -13,7 +13,7 @@ enum follow_event {
     FOLLOW_BEGINS,  /* to copy the log, at a start or for a new incarnation */
     FOLLOW_BASE,    /* a base is complete */
     FOLLOW_GAP,     /* the members no longer have the next entries */
-    FOLLOW_CORRUPT, /* a file is corrupt, and is fetched again */
+    FOLLOW_CORRUPT, /* a file is corrupt, or a restore would fail; what is needed is fetched again */
     FOLLOW_EXPIRED, /* old files are being removed */
 };
 

@@ -62,11 +62,16 @@ static void plan_on_table_end(void *context, const struct manifest *manifest)
     r->sink.table_end(r->sink.context, manifest);
 }
 
+static bool plan_shows_progress(const struct plan_reading *r)
+{
+    return r->plan->progress != NULL && !r->sink.skips_pairs;
+}
+
 static int plan_on_progress(void *context, uint64_t offset, uint64_t file_bytes)
 {
     struct plan_reading *r = context;
-    r->plan->progress(r->sink.table != NULL ? "restore" : "checking", offset, file_bytes);
-    return 0;
+    if (plan_shows_progress(r)) r->plan->progress(r->sink.table != NULL ? "restore" : "checking", offset, file_bytes);
+    return r->sink.progress != NULL ? r->sink.progress(r->sink.context, offset, file_bytes) : 0;
 }
 
 static int plan_on_chunk(void *context, const uint8_t *bytes, size_t count)
@@ -151,11 +156,6 @@ static int plan_on_entry(void *context, const uint8_t *entry, const struct entry
     return rc;
 }
 
-static bool plan_shows_progress(const struct plan_reading *r)
-{
-    return r->plan->progress != NULL && !r->sink.skips_pairs;
-}
-
 /* Report how far the history has come since `from`, in the unit in which its end is given. */
 static void plan_report_logs(const struct backup_plan *plan, const struct entry_base *from)
 {
@@ -196,6 +196,7 @@ static int plan_give_logs(struct plan_reading *r)
             if (entry == NULL) break;
             rc = plan_on_entry(r, entry, &header);
         }
+        if (rc == 0 && r->sink.progress != NULL) rc = r->sink.progress(r->sink.context, 0, 0);
         if (rc != 0) return rc;
 
         if (plan_shows_progress(r)) plan_report_logs(plan, &from);
@@ -281,8 +282,7 @@ static int plan_read_base(struct backup_plan *plan, const struct backup_sink *si
 /* Reject a history that this release cannot continue (U9). Only its end tells the format level. */
 static int plan_check_age(struct plan_reading *r)
 {
-    const struct backup_summary *summary = &r->plan->summary;
-    const char *reason = version_needs_too_old(&summary->versions, summary->configuration.configuration.format_level);
+    const char *reason = backup_summary_too_old(&r->plan->summary);
     if (reason == NULL) return 0;
 
     return text_fail(LOCKSTEP_EVERSION, r->why, r->why_capacity, "%s: its cluster %s. Then take a new backup",
@@ -304,7 +304,7 @@ static int plan_give_all(struct plan_reading *r)
                                        .table = r->sink.table != NULL ? plan_on_table : NULL,
                                        .table_end = plan_on_table_end,
                                        .skips_pairs = r->sink.skips_pairs,
-                                       .progress = shows_progress ? plan_on_progress : NULL};
+                                       .progress = plan_on_progress};
 
     int rc = plan_read_base(plan, &filter, r->why, r->why_capacity);
     r->base_is_intact = rc == 0;
@@ -331,6 +331,20 @@ static int plan_give_all(struct plan_reading *r)
 int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_capacity)
 {
     return plan_give_all(&(struct plan_reading){.plan = plan, .sink = *sink, .why = why, .why_capacity = why_capacity});
+}
+
+int backup_plan_check(const struct disk *disk, const char *folder, const char *base, raft_index last,
+                      int (*progress)(void *context, uint64_t offset, uint64_t file_bytes), void *context, char *why,
+                      size_t why_capacity)
+{
+    struct backup_plan plan = {.is_folder = true, .end = {last, UINT64_MAX}};
+    const struct backup_sink sink = {.context = context, .progress = progress, .skips_pairs = true};
+    text_append(plan.base.text, sizeof plan.base.text, "%s", base);
+
+    int rc = archive_load(&plan.archive, disk, folder, why, why_capacity);
+    if (rc == 0) rc = backup_plan_read(&plan, &sink, why, why_capacity);
+    backup_plan_close(&plan);
+    return rc;
 }
 
 /* --- finding the end and the base --- */

@@ -40,9 +40,16 @@ struct backup_plan {
 int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const char *path, struct backup_until until,
                      backup_progress_fn *progress, char *why, size_t why_capacity);
 
-/* Give the history to a sink. The head's field `last` is not final, and plan->progress replaces the sink's.
+/* Give the history to a sink. The head's field `last` is not final. The sink's `progress` is also called after each
+ * log file, with a size of 0.
  * Errors as above, and those of the sink, which leave `why` unchanged. */
 int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_capacity);
+
+/* Check that a restore from this base of the archive in `folder` reaches entry `last`. The base's pairs are not read.
+ * progress  as in a sink, for which it gets `context`. Errors as for backup_plan_read(). */
+int backup_plan_check(const struct disk *disk, const char *folder, const char *base, raft_index last,
+                      int (*progress)(void *context, uint64_t offset, uint64_t file_bytes), void *context, char *why,
+                      size_t why_capacity);
 
 /* For readers of the whole history, after backup_plan_open() without a limit: choose the gapless range that contains
  * `point`, or else the nearest one, and end the history with that range. Errors as for archive_ranges(). */

@@ -8,6 +8,7 @@ import datetime
 import json
 import os
 import pty
+import re
 import shutil
 import signal
 import subprocess
@@ -342,7 +343,7 @@ class OnDisk(BackupCase):
 
 
 class Continuous(BackupCase):
-    def follow(self, endpoints, base_every="1s"):
+    def follow(self, endpoints, *flags, base_every="1s"):
         command = [
             settings.PROGRAM,
             "backup",
@@ -352,6 +353,7 @@ class Continuous(BackupCase):
             ",".join(endpoints),
             "--base-every",
             base_every,
+            *flags,
         ]
         popen = process.start(command, self.said)
         self.addCleanup(process.end, popen)
@@ -456,6 +458,25 @@ class Continuous(BackupCase):
             "its parent directory", self.lockstep("backup", "follow", next(self.folder.glob("*/base-*")).parent, code=5)
         )
         self.assertIn("with its zone", self.lockstep("backup", "verify", self.folder, "--until", text[:19], code=2))
+
+    def test_only_the_flag_shortens_the_retention_period(self):
+        cluster, other = (self.cluster(nodes=1, directory=f"{self.directory}/{name}").start() for name in "ab")
+        node, stranger = cluster.ready(), other.ready()
+        self.folder, self.said = cluster.directory / "backup", cluster.directory / "follow.txt"
+
+        def period_of_run(*flags):
+            position = node.write(b"put key value").position
+            follower = self.follow([node.client_endpoint], *flags)
+            self.wait(lambda: self.reached() >= position and len(list(self.folder.glob("keep-*"))) == 1, "a round")
+            process.end(follower)
+            return re.findall(r"retention period of \S+ is (\w+)", self.said.read_text())[-1]
+
+        self.assertEqual(period_of_run("--keep", "90d"), "90d")
+        self.lockstep("backup", "follow", self.folder, "--from", stranger.client_endpoint, "--keep", "1s", code=5)
+        self.assertEqual(period_of_run(), "90d")
+
+        self.follow([node.client_endpoint], "--keep", "2d")
+        self.wait(lambda: [path.name for path in self.folder.glob("keep-*")] == ["keep-172800"], "the shorter period")
 
     def test_a_base_comes_from_a_member_that_joined_later_and_a_new_host_adds_to_the_bucket(self):
         cluster = self.cluster(nodes=1).start()

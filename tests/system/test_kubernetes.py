@@ -175,6 +175,11 @@ class Rendered(Case):
         self.assertNotEqual(code, 0)
         self.assertIn("app.kubernetes.io/instance; remove it", errors)
 
+    def test_the_backup_gets_a_retention_period_only_if_a_value_sets_one(self):
+        self.assertNotIn("--keep", str(self.render("backup.enabled=true")["Deployment", "demo-backup"]))
+        deployment = self.render("backup.enabled=true,backup.keep=90d")["Deployment", "demo-backup"]
+        self.assertIn("'--keep', '90d'", str(deployment))
+
     def test_a_value_selects_the_json_log(self):
         (node,) = self.render("logFormat=json")["StatefulSet", "demo"]["spec"]["template"]["spec"]["containers"]
         self.assertEqual(node["args"][-2:], ["--output", "json"])

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_backups_continuous.c - the continuous backup: its files, their expiry, and faults. */
+#include "storage/backup/retention.h"
 #include "tests/unit/server/node/requests/backups.h"
 
 TEST_FIXTURE(set_up, tear_down);
@@ -63,6 +64,39 @@ TEST(files_expire_by_both_clocks_and_the_kept_time_stays_whole)
     ck_assert_uint_eq(range.logs, ARCHIVE_COUNT(struct archive_log, plan.archive.logs));
     ck_assert_uint_lt(range.bases, events[FOLLOW_BASE]);
     expect_restored("b", position(range.from.next_position), range.from.next_position);
+}
+
+TEST(the_directory_remembers_its_retention_period_and_the_longest_of_several_counts)
+{
+    const struct disk *d = sim_disk(disk);
+    struct disk_file *copied;
+    begin_with((struct cluster_options){.nodes = 1});
+    ck_assert_uint_eq(retention_read(d, "b", 0), RETENTION_DEFAULT_NS);
+
+    write_and_follow();
+    expect_ok(retention_store(d, "b", 90 * RETENTION_DAY_NS, why, sizeof why));
+    expect_ok(d->open(d->context, "b/keep-60", DISK_CREATE, &copied));
+    d->close(copied);
+    ck_assert_uint_eq(retention_read(d, "b", 0), 90 * RETENTION_DAY_NS);
+
+    expect_ok(retention_store(d, "b", SECOND + 1, why, sizeof why));
+    ck_assert_uint_eq(retention_read(d, "b", 0), 2 * SECOND);
+    expect_ok(plan_for("b", the_end));
+}
+
+TEST(a_directory_without_a_record_has_the_default_period_only_if_its_history_fits_that)
+{
+    options.base_every_ns = SECOND;
+    begin_with((struct cluster_options){.nodes = 1});
+    const uint64_t month_later_ns = cluster_wall_ns(cluster) + 30 * RETENTION_DAY_NS;
+    write_and_follow();
+    ck_assert_uint_eq(retention_read(sim_disk(disk), "b", month_later_ns), RETENTION_DEFAULT_NS);
+
+    let_hold_end();
+    write_and_follow();
+    ck_assert_uint_eq(events[FOLLOW_BASE], 2);
+    ck_assert_uint_eq(retention_read(sim_disk(disk), "b", cluster_wall_ns(cluster)), RETENTION_DEFAULT_NS);
+    ck_assert_uint_eq(retention_read(sim_disk(disk), "b", month_later_ns), RETENTION_UNKNOWN);
 }
 
 TEST(the_newest_restore_point_outlasts_the_kept_time) /* BK8 */
@@ -317,6 +351,103 @@ TEST(a_corrupt_base_gives_way_and_a_corrupt_log_file_is_named)
     expect_ok(follow_round());
     ck_assert_uint_eq(events[FOLLOW_CORRUPT], 2);
     expect_restored("b", the_end, last_position());
+}
+
+static enum { AGE_RUNTIME, AGE_LEVEL } aged;
+
+/* Rewrite the head at the beginning of these bytes, as if an old runtime or an old release had written the snapshot. */
+static void age_head(uint8_t *bytes, size_t count)
+{
+    struct backup_head head;
+    expect_ok(backup_head_read(bytes, count, &head));
+
+    const bool is_first = head.configuration.index == 0;
+    struct configuration *c = is_first ? &head.bootstrap.configuration : &head.configuration.configuration;
+    if (aged == AGE_RUNTIME)
+        c->machine.active.runtime = (struct runtime_version){"managed 0.3.0", 1, 1};
+    else
+        c->format_level = FORMAT_LEVEL_FIRST;
+    (void)backup_head_write(&head, bytes);
+}
+
+static void age_base(struct archive_path path)
+{
+    uint64_t bytes;
+    uint8_t *file = sim_disk_bytes(disk, path.text, &bytes);
+    age_head(file, bytes);
+}
+
+static int old_cluster_ask(void *context, const struct backup_request *request, struct backup_answer *ret, char *text,
+                           size_t capacity)
+{
+    static uint8_t head[BACKUP_HEAD_BYTES_MAX];
+    const int rc = client_ask(context, request, ret, text, capacity);
+    if (rc != 0 || request->part != BACKUP_HEAD) return rc;
+
+    memcpy(head, ret->bytes, ret->count);
+    age_head(head, ret->count);
+    ret->bytes = head;
+    ret->count = sizeof head;
+    return 0;
+}
+
+static const struct backup_client old_cluster = {&asked[0], old_cluster_ask, client_now_ns, client_wall_ns, NULL};
+
+TEST_LOOP(a_cluster_that_this_release_could_not_restore_gets_no_backup, AGE_RUNTIME, AGE_LEVEL + 1) /* U9 */
+{
+    static struct backup_summary summary;
+    struct backup_fetch fetch = {.client = &old_cluster, .why = why, .why_capacity = sizeof why};
+    const struct backup_target target = {sim_disk(disk), "b/file", NULL};
+    aged = _i == AGE_RUNTIME ? AGE_RUNTIME : AGE_LEVEL;
+    begin_with((struct cluster_options){.nodes = 1});
+    write_and_follow();
+
+    ck_assert_int_eq(backup_fetch_create(&fetch, false, &target, &summary), LOCKSTEP_EVERSION);
+    ck_assert_int_eq(storage_file_absent(sim_disk(disk), "b", "file"), 0);
+}
+
+TEST(an_old_archive_is_not_continued_while_its_cluster_is_too_old) /* U9 */
+{
+    aged = AGE_RUNTIME;
+    begin_with((struct cluster_options){.nodes = 1});
+    write_and_follow();
+    follow_stop();
+    expect_ok(plan_for("b", the_end));
+    age_base(plan.base);
+
+    options.for_log = options.for_bases = &old_cluster;
+    ck_assert_int_eq(follow_round(), LOCKSTEP_EVERSION);
+    ck_assert_uint_eq(events[FOLLOW_BEGINS], 1);
+    ck_assert_uint_eq(range_count(NULL), 0);
+}
+
+enum { FAULT_OLD_BASE, FAULT_CORRUPT_LOG, FAULT_MISSING_PLUGIN, FAULT_KINDS };
+
+TEST_LOOP(a_backup_that_a_restore_would_reject_gets_a_new_base_immediately, 0, FAULT_KINDS)
+{
+    aged = AGE_RUNTIME;
+    begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = 1 << 22});
+    write_and_follow();
+    expect_done(upgrade(CLUSTER_V2));
+    write_and_follow();
+    write_and_follow();
+    follow_stop();
+
+    const struct archive *a = archive_now();
+    const struct version_id *active = &plan.summary.configuration.configuration.machine.active.id;
+    if (_i == FAULT_OLD_BASE) age_base(plan.base);
+    if (_i == FAULT_CORRUPT_LOG) corrupt(archive_log_path(a, archive_logs(a)), 2);
+    if (_i == FAULT_MISSING_PLUGIN) expect_ok(version_file_remove(sim_disk(disk), a->folder.text, active));
+    ck_assert_int_eq(plan_for("b", the_end), _i == FAULT_OLD_BASE ? LOCKSTEP_EVERSION : LOCKSTEP_ECORRUPT);
+
+    /* The first round may have to ask the member for a snapshot. */
+    (void)follow_round();
+    cluster_run(cluster, SECOND);
+    expect_ok(follow_round());
+
+    ck_assert_uint_eq(events[FOLLOW_BASE], 2);
+    expect_ok(plan_for("b", the_end));
+    ck_assert_uint_eq(plan.summary.base.next_position - 1, last_position());
 }
 
 TEST(a_corrupt_file_that_a_restore_leaves_out_is_not_passed_over_in_silence)
