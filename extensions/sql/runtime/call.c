@@ -240,12 +240,13 @@ static const struct lockstep_service *sql_wrap_service(const struct lockstep_ser
 static struct lockstep_managed sql_wrap_definition(struct lockstep_managed definition)
 {
     definition.init = sql_on_init;
-    definition.convert = sql_on_convert;
     definition.tables = sql_on_tables;
     definition.report = sql_on_report;
     definition.import_database = sql_on_import;
     definition.service = sql_wrap_service(definition.service);
 
+    /* A version with neither scripts nor convert() takes any database as it is, which the operator must confirm. */
+    if (definition.convert != NULL || plugin.migrations != NULL) definition.convert = sql_on_convert;
     if (definition.apply != NULL) definition.apply = sql_on_command;
     if (definition.query != NULL) definition.query = sql_on_query;
     if (definition.on_timer != NULL) definition.on_timer = sql_on_timer;

@@ -96,6 +96,16 @@ class Upgrades(SqlCase):
         for (table,) in plain.execute("SELECT name FROM sqlite_schema WHERE type = 'table'").fetchall():
             self.assertNotEqual(plain.execute(f'SELECT count(*) FROM "{table}"').fetchone(), (0,), table)
 
+    def test_a_version_with_neither_scripts_nor_convert_needs_confirmation(self):
+        self.start(self.version(2, SHOP))
+        source = self.file("sql_app.c").read_text().replace("VERSION, migrations,", '"1", NULL,')
+        self.file("bare.c").write_text(source)
+        self.kit("machine", "build", "bare.c", "--flags", "-O0 -include app.h")
+
+        self.assertIn("version 1 has no convert()", self.upgrade(self.file("bare.so"), code=5))
+        self.upgrade(self.file("bare.so"), "--confirm", self.nodes.name)
+        self.lockstep("propose", ROWS)
+
     def test_lost_rows_and_a_rollback_need_confirmation(self):  # SQ6
         first = self.version(1, SHOP)
         self.start(first)
