@@ -25,6 +25,7 @@
 #include <sys/mman.h>
 
 #include "base/text.h"
+#include "proto/api/methods.h"
 #include "proto/api/pb.h"
 #include "statemachine/runner/internal.h"
 
@@ -103,7 +104,13 @@ bool runner_readers_take_page(struct runner *runner, struct mailbox_record recor
 
     struct deferred_query *pinned = pin_find(runner, request.pin);
     if (pinned != NULL && request.unpin) pin_release(pinned);
-    return !request.unpin && (pinned != NULL || request.after.size == 0);
+    if (request.unpin || (pinned == NULL && request.after.size > 0)) return false;
+
+    /* The reader's work counts for the method that is named here. */
+    runner_enter(runner, CALL_QUERY);
+    runner_profile_name_call(runner, "", pb_method_of(KIND_LIST_ROWS)->path);
+    runner_enter(runner, CALL_NONE);
+    return true;
 }
 
 /* Give the current query to an idle reader, and return the answer for now. */

@@ -122,6 +122,7 @@ class Exports(ManagedCase):
         self.wait(lambda: not readers_of(self.node))
         self.change_last_row()
         self.assertEqual((export.stdout.readlines(), export.wait()), (self.rows[1:], 0))
+        self.assertNotRegex(self.lockstep("machine", "calls"), r"(?m)^query ")  # the pages count as ListRows
 
     def test_an_export_shows_one_state_beside_writes_or_fails(self):
         """Without a temporary directory, an export waits for its pipe between two pages."""
