@@ -59,6 +59,7 @@ lib_cli = static_library(
   'shards/group_client.c',
   'common/output.c',
   'common/prose.c',
+  'common/temporary.c',
   'local/bench.c',
   'local/generator.c',
   'local/inputs.c',

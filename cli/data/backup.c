@@ -18,12 +18,12 @@
 #include <unistd.h>
 
 #include "base/text.h"
+#include "cli/common/temporary.h"
 #include "cli/data/backup_client.h"
 #include "cli/data/backup_points.h"
 #include "kit/replay/backup_replay.h"
 #include "cli/kit/plugin_argument.h"
 #include "cli/data/offline.h"
-#include "cli/replay/past.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner/elf_file.h"
 
@@ -276,10 +276,24 @@ static int create_run(struct cli *cli)
 /* The order of these flags, in each command that has them. */
 enum { INPUT_BEFORE, INPUT_UNTIL, INPUT_SHARD, INPUT_ALONE };
 
+int backup_point_read(const struct cli *cli, const char *what, const char *text, struct backup_until *ret)
+{
+    if (text_parse_u64(text, &ret->value))
+        ret->kind = BACKUP_UNTIL_POSITION;
+    else if (text_parse_time(text, &ret->value))
+        ret->kind = BACKUP_UNTIL_TIME;
+    else
+        ret->kind = BACKUP_UNTIL_END;
+
+    if (ret->kind != BACKUP_UNTIL_END || strcmp(text, "end") == 0) return EXIT_OK;
+    return cli_fail(cli, EXIT_USAGE, what, "give a position, a time such as 2031-05-17T09:30:00Z, or the word end",
+                    "'%.60s' is neither a position nor a time", text);
+}
+
 /* Parse --before as `machine replay` does, and return the last point that it includes. */
 static int backup_before_read(const struct cli *cli, const char *text, struct backup_until *ret)
 {
-    int code = past_point_read(cli, "--before", text, ret);
+    int code = backup_point_read(cli, "--before", text, ret);
     if (code != EXIT_OK) return code;
     if (ret->kind == BACKUP_UNTIL_POSITION && ret->value == 0)
         return cli_fail(cli, EXIT_USAGE, "--before", "", "positions are counted from 1");
@@ -319,18 +333,6 @@ static int backup_end_read(const struct cli *cli, int flags, struct backup_until
     return until != NULL ? backup_until_read(cli, until, ret) : EXIT_OK;
 }
 
-int backup_temporary_open(char ret_path[STORAGE_PATH_BYTES_MAX])
-{
-    snprintf(ret_path, STORAGE_PATH_BYTES_MAX, "%s/lockstep-backup-XXXXXX",
-             getenv("TMPDIR") != NULL ? getenv("TMPDIR") : "/var/tmp");
-
-    /* Unlink the file immediately, so that no data is left behind after a crash. /proc still provides a path. */
-    int fd = mkostemp(ret_path, O_CLOEXEC);
-    if (fd < 0 || unlink(ret_path) != 0) return -1;
-    snprintf(ret_path, STORAGE_PATH_BYTES_MAX, "/proc/self/fd/%d", fd);
-    return fd;
-}
-
 /* A backup is read more than once, so standard input goes to a temporary file. Returns the path; NULL after printing
  * the error. */
 static const char *backup_input_path(const struct cli *cli)
@@ -338,7 +340,7 @@ static const char *backup_input_path(const struct cli *cli)
     static char path[STORAGE_PATH_BYTES_MAX], bytes[1 << 16];
     if (strcmp(cli->words[0], "-") != 0) return cli->words[0];
 
-    int fd = backup_temporary_open(path);
+    int fd = cli_temporary_open(path);
     ssize_t count = fd >= 0 ? 1 : -1;
     while (count > 0 && (count = read(STDIN_FILENO, bytes, sizeof bytes)) > 0) {
         errno = ENOSPC; /* the cause of a short write */

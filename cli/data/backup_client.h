@@ -5,6 +5,7 @@
 
 #include "cli/common/admin.h"
 #include "storage/backup/fetch.h"
+#include "storage/backup/plan.h"
 
 enum { BACKUP_WHY_BYTES = 2048 };
 
@@ -39,9 +40,9 @@ int backup_link_fail(const struct backup_link *link, int error, const char *why)
 /* Check the value of --to, which names a new file. Returns EXIT_OK, or EXIT_USAGE after printing the error. */
 int backup_path_check(const struct cli *cli, const char *path);
 
-/* Open a file without a name in $TMPDIR or /var/tmp, which only this user can read. Returns its descriptor, or -1
- * with errno. */
-int backup_temporary_open(char ret_path[STORAGE_PATH_BYTES_MAX]);
+/* Read a position, a time, or the word "end". Returns an exit code, after writing the error.
+ * what  names the text in the error */
+int backup_point_read(const struct cli *cli, const char *what, const char *text, struct backup_until *ret);
 #define BACKUP_TEMPORARY_ADVICE "set TMPDIR to a directory with space for the backup"
 
 /* --- backup_continuous.c --- */

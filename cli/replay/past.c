@@ -20,20 +20,6 @@ enum { PAST_IS_FOUND = 1 };
 
 /* --- positions and times --- */
 
-int past_point_read(const struct cli *cli, const char *what, const char *text, struct backup_until *ret)
-{
-    if (text_parse_u64(text, &ret->value))
-        ret->kind = BACKUP_UNTIL_POSITION;
-    else if (text_parse_time(text, &ret->value))
-        ret->kind = BACKUP_UNTIL_TIME;
-    else
-        ret->kind = BACKUP_UNTIL_END;
-
-    if (ret->kind != BACKUP_UNTIL_END || strcmp(text, "end") == 0) return EXIT_OK;
-    return cli_fail(cli, EXIT_USAGE, what, "give a position, a time such as 2031-05-17T09:30:00Z, or the word end",
-                    "'%.60s' is neither a position nor a time", text);
-}
-
 /* Stop at the first command at or after the time in *context, and store that command's position and time there. */
 static int past_find_time_on_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {

@@ -21,8 +21,6 @@ struct past {
 
 /* --- past.c --- */
 
-/* Read a position, a time, or the word "end". what  names the text in the error */
-int past_point_read(const struct cli *cli, const char *what, const char *text, struct backup_until *ret);
 /* The position of the command at a point; for a time, of the first command that is not earlier. */
 int past_position_of(struct past *past, const char *what, struct backup_until point, log_position *ret);
 /* Print the positions and the times that can be reached. */

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
+#include "cli/common/temporary.h"
 #include "cli/data/backup_points.h"
 #include "cli/data/offline.h"
 #include "cli/replay/past.h"
@@ -68,7 +69,7 @@ static int source_fetch(struct cli *cli, struct archive_path *ret)
     int code = cli->shard != 0 ? group_client_select_shard(cli) : EXIT_OK;
     if (code != EXIT_OK) return code;
 
-    const int fd = backup_temporary_open(ret->text);
+    const int fd = cli_temporary_open(ret->text);
     file = fd >= 0 ? fdopen(fd, "w") : NULL;
     if (file == NULL)
         return cli_fail(cli, EXIT_FAILED, cli->command->name, BACKUP_TEMPORARY_ADVICE,
@@ -140,7 +141,7 @@ int replay_open_source(struct past *past, struct cli *cli, const char *before)
     struct backup_until point = {BACKUP_UNTIL_END, 0};
     struct archive_path path;
     char why[BACKUP_WHY_BYTES];
-    int code = before != NULL ? past_point_read(cli, "--before", before, &point) : EXIT_OK;
+    int code = before != NULL ? backup_point_read(cli, "--before", before, &point) : EXIT_OK;
     if (code == EXIT_OK) code = source_find(cli, &path);
     if (code != EXIT_OK) return code;
 
@@ -187,7 +188,7 @@ static int source_apply_since(struct past *past, const char *since)
     struct backup_until point;
     log_position position = 0;
 
-    int code = past_point_read(cli, "--since", since, &point);
+    int code = backup_point_read(cli, "--since", since, &point);
     if (code == EXIT_OK) code = past_position_of(past, "--since", point, &position);
     if (code != EXIT_OK) return code;
 

@@ -192,7 +192,7 @@ static int steps_run_line(struct prompt *prompt, const char *line, unsigned numb
     if (slice_is(verb, ".goto")) {
         struct backup_until point;
         log_position target = 0;
-        int code = past_point_read(prompt->cli, where, argument, &point);
+        int code = backup_point_read(prompt->cli, where, argument, &point);
         if (code == EXIT_OK) code = past_position_of(past, where, point, &target);
         return code == EXIT_OK ? steps_go_and_print(past, target) : code;
     }

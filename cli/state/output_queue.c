@@ -7,7 +7,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "cli/data/backup_client.h"
+#include "cli/common/temporary.h"
 
 struct output_queue output_queue_open(void)
 {
@@ -15,7 +15,7 @@ struct output_queue output_queue_open(void)
     if (fstat(STDOUT_FILENO, &output) != 0 || S_ISREG(output.st_mode)) return (struct output_queue){.file = stdout};
 
     char path[STORAGE_PATH_BYTES_MAX];
-    const int fd = backup_temporary_open(path);
+    const int fd = cli_temporary_open(path);
     FILE *file = fd >= 0 ? fdopen(fd, "w") : NULL;
     return (struct output_queue){.file = file != NULL ? file : stdout};
 }

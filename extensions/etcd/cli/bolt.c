@@ -17,7 +17,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
-#include "cli/data/backup_client.h"
+#include "cli/common/temporary.h"
 #include "storage/directory/version_file.h"
 
 enum { PAGE_BYTES = 4096, META_PAGES = 2, PAGE_BRANCH = 1, PAGE_LEAF = 2, PAGE_META = 4, ELEMENT_BUCKET = 1 };
@@ -74,7 +74,7 @@ void bolt_open(struct bolt *bolt, const char *const names[BOLT_BUCKETS])
     char path[STORAGE_PATH_BYTES_MAX];
     *bolt = (struct bolt){.names = names};
     for (unsigned i = 0; i < BOLT_BUCKETS; i++) buffer_open(&bolt->pairs[i], SIZE_MAX / 4);
-    int fd = backup_temporary_open(path);
+    int fd = cli_temporary_open(path);
     if (fd >= 0) bolt->values = fdopen(fd, "w+");
     if (bolt->values == NULL) bolt->error = errno;
 }
