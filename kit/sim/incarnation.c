@@ -47,7 +47,7 @@ int incarnation_recover(struct member *m)
     char why[1024];
     struct restore_result result;
     struct node_member_options own;
-    moves_describe(m, &own);
+    world_describe(m->i, m->ports, &own);
 
     const uint64_t cluster_id = random_u64(&m->world->random);
     const uint64_t random_id = random_u64(&m->world->random);

@@ -69,7 +69,7 @@ void members_operate(struct world *world)
     if (m->id == 0 || world->survivor.m != NULL) return; /* the directory is still empty, or no node leads */
 
     struct node_member_options listed;
-    moves_describe(m, &listed);
+    world_describe(i, m->ports, &listed);
 
     /* Choose an action that fits the node's role. A wiped voter stays in the configuration under its old id, so that
      * node is replaced and not added. */

@@ -10,8 +10,6 @@
 #include "kit/sim/world.h"
 #include "server/node/layers.h"
 
-#define MOVES_LOOK_NS    (500 * SIM_MS)
-#define MOVES_MISTAKE_NS (6 * SIM_S)
 /* How long the cluster may be without a leader before the operator updates the files, and before a move is confirmed. */
 #define MOVES_RELOAD_AFTER_NS  (2 * SIM_S)
 #define MOVES_CONFIRM_AFTER_NS (6 * SIM_S)
@@ -20,19 +18,7 @@
 
 enum { MOVES_PORTS = 4 };
 
-static void moves_describe_at(unsigned i, struct sim_ports ports, struct node_member_options *ret)
-{
-    sim_host_describe(i, SIM_PEER_PORT + ports.peer, ret);
-    snprintf(ret->client, sizeof ret->client, "n%u:%u", i + 1, 1 + ports.client);
-}
-
-void moves_describe(const struct member *m, struct node_member_options *ret)
-{
-    moves_describe_at(m->i, m->ports, ret);
-}
-
-/* Give each running node a file with all nodes at their present addresses. */
-static void moves_update_files(struct world *world)
+void moves_update_files(struct world *world)
 {
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) m->file_has_changed = true;
 }
@@ -44,7 +30,7 @@ static void moves_reload_file(struct member *m)
     if (!m->file_has_changed || m->host.node == NULL || node_cluster_id(m->host.node) == 0) return;
 
     struct node_member_options file[SIM_NODES_MAX];
-    for (unsigned i = 0; i < world->plan.nodes; i++) moves_describe(&world->members[i], &file[i]);
+    for (unsigned i = 0; i < world->plan.nodes; i++) world_describe(i, world->members[i].ports, &file[i]);
     node_listed_set(m->host.node, file, world->plan.nodes);
     m->file_has_changed = false;
     sim_host_wake(&m->host, NODE_LOOP);
@@ -100,15 +86,6 @@ void moves_begin(struct world *world, struct member *m)
         moves_change_ports(world, m, ports);
 }
 
-void moves_in_calm(struct world *world)
-{
-    moves_update_files(world);
-    world_run_until(world, world->now_ns + 2 * MOVES_LOOK_NS);
-
-    moves_begin(world, &world->members[random_below(&world->random, world->plan.nodes)]);
-    world_run_until(world, world->now_ns + MOVES_MISTAKE_NS + 2 * MOVES_LOOK_NS);
-}
-
 /* The confirmation is given to the running process, so the node's next start does not have it. */
 static void moves_confirm(struct member *m)
 {
@@ -127,7 +104,7 @@ static void moves_correct_log(struct world *world, const struct member *leader)
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
         const struct configuration_member *member = configuration_find(logged, m->id);
         struct node_member_options wanted;
-        moves_describe_at(m->i, world->now_ns < m->wrong_until_ns ? m->wrong_ports : m->ports, &wanted);
+        world_describe(m->i, world->now_ns < m->wrong_until_ns ? m->wrong_ports : m->ports, &wanted);
         if (member == NULL || m->stays_unlogged) continue;
         if (strcmp(member->client, wanted.client) == 0 && strcmp(member->peer, wanted.peer) == 0) continue;
 

@@ -82,8 +82,10 @@ void world_node_options(const struct member *m, struct node_options *options)
         .stops_on_fault = plan->stops_on_fault,
     };
     sim_host_configure(&m->host, plan->listed, options);
-    for (unsigned k = 0; k < options->member_count; k++)
-        moves_describe(k == options->self ? m : &m->world->members[k], &options->members[k]);
+    for (unsigned k = 0; k < options->member_count; k++) {
+        const struct member *listed = k == options->self ? m : &m->world->members[k];
+        world_describe(listed->i, listed->ports, &options->members[k]);
+    }
 }
 
 bool world_was_removed(const struct member *m)

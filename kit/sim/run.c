@@ -190,10 +190,15 @@ static void run_until_progress(struct world *world, const char *whose)
                        (unsigned long long)(run_progress_bound_ns(world) / SIM_S));
 }
 
+/* Move a member of a cluster without faults, where no restart of another node can hide that it is never dialled. */
 static void run_move(struct world *world)
 {
     run_enter_phase(world, "move", 22);
-    moves_in_calm(world);
+    moves_update_files(world);
+    world_run_until(world, world->now_ns + 2 * MOVES_LOOK_NS);
+
+    moves_begin(world, &world->members[random_below(&world->random, world->plan.nodes)]);
+    world_run_until(world, world->now_ns + MOVES_MISTAKE_NS + 2 * MOVES_LOOK_NS);
     run_until_progress(world, "the nodes");
     (void)health_settle(world, true, run_progress_bound_ns(world));
 }

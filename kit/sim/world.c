@@ -53,3 +53,9 @@ unsigned world_version_number(const struct world *world, const struct version_id
         if (version_same(&world->files[version].file.id, id)) return version;
     lk_unreachable();
 }
+
+void world_describe(unsigned i, struct sim_ports ports, struct node_member_options *ret)
+{
+    sim_host_describe(i, SIM_PEER_PORT + ports.peer, ret);
+    snprintf(ret->client, sizeof ret->client, "n%u:%u", i + 1, 1 + ports.client);
+}

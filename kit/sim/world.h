@@ -527,6 +527,8 @@ void world_host_down(struct world *world, unsigned i, uint64_t restart_ns);
 void world_wipe(struct world *world, unsigned i);
 
 /* world.c */
+/* The section of node i in a configuration file that gives it these ports. */
+void world_describe(unsigned i, struct sim_ports ports, struct node_member_options *ret);
 /* Cancel the faults that were planned for the member's disk. */
 void world_disarm(struct member *m);
 /* Pause all threads of node i for `ns`. */
@@ -599,10 +601,11 @@ bool members_change_runs(struct world *world); /* whether a requested change is 
 void members_changed(struct member *m, const struct node_change_result *result);
 
 /* moves.c */
-void moves_describe(const struct member *m, struct node_member_options *ret); /* as the configuration file does */
+#define MOVES_LOOK_NS    (500 * SIM_MS) /* how often the operator looks at the addresses */
+#define MOVES_MISTAKE_NS (6 * SIM_S)    /* for how long the operator may ask for wrong ones */
+/* Give each running node a file with all nodes at their present addresses. */
+void moves_update_files(struct world *world);
 void moves_begin(struct world *world, struct member *m);
-/* Move one member of a cluster without faults, where no restart of another node can hide a member that is lost. */
-void moves_in_calm(struct world *world);
 void moves_work(struct world *world);
 void moves_check(struct member *m); /* after each iteration */
 
