@@ -329,8 +329,8 @@ bool deferred_serve_some(struct runner *runner);
 /* `should_return` of runner->services. Any thread. */
 int runner_readers_should_return(void *context);
 
-/* Whether the current query, which lists rows, is a page of an export that a pinned reader must answer. It then counts as
- * interrupted before it has run. Also serves a request to unpin. */
+/* Whether the current query, which lists rows, is a page of an export that a pinned reader must answer. It then
+ * counts as interrupted before it has run. Also serves a request to unpin. */
 bool runner_readers_take_page(struct runner *runner, struct mailbox_record query);
 
 /* Drop the result of the current query, which was interrupted, and queue the query for a reader. Returns the answer for

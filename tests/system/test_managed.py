@@ -100,10 +100,10 @@ class Exports(ManagedCase):
         commands = "".join(f"{number:04}|{row}" for number, row in enumerate(self.rows))
         self.assertEqual(process.run(self.command("propose", "-"), stdin=commands.encode())[0], 0)
 
-    def export_to_pipe(self, **environment):
+    def export_to_pipe(self, *flags, **environment):
         """Returns when the export has printed its first row."""
         export = subprocess.Popen(
-            self.command("list", "documents", "--export"),
+            self.command("list", "documents", "--export", *flags),
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
@@ -131,7 +131,7 @@ class Exports(ManagedCase):
         self.assertEqual((export.stdout.readlines(), export.wait()), (self.rows[1:], 0))
         self.wait(lambda: not readers_of(self.node))
 
-        export = self.export_to_pipe(TMPDIR=f"{self.directory}/missing")
+        export = self.export_to_pipe("--count", 1200, TMPDIR=f"{self.directory}/missing")
         (reader,) = readers_of(self.node)
         os.kill(reader, signal.SIGKILL)
         self.change_last_row()
