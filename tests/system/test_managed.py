@@ -131,7 +131,7 @@ class Exports(ManagedCase):
         self.assertEqual((export.stdout.readlines(), export.wait()), (self.rows[1:], 0))
         self.wait(lambda: not readers_of(self.node))
 
-        export = self.export_to_pipe("--count", 1200, TMPDIR=f"{self.directory}/missing")
+        export = self.export_to_pipe("--count", "1200", TMPDIR=f"{self.directory}/missing")
         (reader,) = readers_of(self.node)
         os.kill(reader, signal.SIGKILL)
         self.change_last_row()
