@@ -426,10 +426,11 @@ class EquippedHost(FakeHost):
         for table in self.tree.rglob("dependencies.txt"):
             table.write_text("")  # probing the packages would take most of the time
 
-        # Both test runners leave the given results in each build directory.
-        results = "for b in build build/core/build build/asan build/tsan build/O2; do mkdir -p $b/meson-logs"
-        results += "; cat results >$b/meson-logs/testlog-timed.json; done"
-        self.fake_tool("meson", f"{record}; {results}")
+        # Both test runners leave the given results in each build directory. A build must not, because it may run in the
+        # background while ./dev reads them.
+        for_each_build = "for b in build build/core/build build/asan build/tsan build/O2; do mkdir -p $b/meson-logs"
+        results = f"{for_each_build}; cat results >$b/meson-logs/testlog-timed.json; done"
+        self.fake_tool("meson", f'{record}; if [ "$1" = test ]; then {results}; else {for_each_build}; done; fi')
         self.fake_tool(
             "python3", f'case $* in *budget.py*) {record}; {results} ;; *) exec {sys.executable} "$@" ;; esac'
         )
