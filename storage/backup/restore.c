@@ -59,6 +59,9 @@ static int restore_begin(const struct restore_options *options, const struct ide
                                    .configuration = recovered->configurations[recovered->configuration_count - 1],
                                    .last = recovered->last};
 
+    /* So far, the file `boot` has only the level of the bootstrap, which `config check` could take for too old. */
+    storage_format_level_raise(builder_storage(builder), ret->configuration.configuration.format_level);
+
     /* The new incarnation has begun. If a full disk keeps entries out of data.mdb, they stay in the journal, and the
      * node stores them later. */
     (void)builder_finish(builder);
