@@ -4,6 +4,7 @@
 
 #include <inttypes.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "base/text.h"
 
@@ -18,7 +19,10 @@ struct format_text format_refusal_by(struct format_levels runs, uint32_t level)
 {
     struct format_text ret = {""};
     if (level < FORMAT_LEVEL_FIRST)
-        text_append(ret.text, sizeof ret.text, "was written by a build from before the first release; use that build");
+        text_append(ret.text, sizeof ret.text, "was written by a build from before the first release; " FORMAT_MIGRATE);
+    else if (level < FORMAT_LEVEL_OLDEST)
+        text_append(ret.text, sizeof ret.text,
+                    "is too old for this release (format level %" PRIu32 "); " FORMAT_MIGRATE, level);
     else if (level < runs.min)
         text_append(ret.text, sizeof ret.text,
                     "is too old for this release (format level %" PRIu32
@@ -40,5 +44,7 @@ bool runtime_is_too_old(const struct runtime_version *version)
     unsigned major, minor;
     if (sscanf(version->text, "%*s %4u.%2u", &major, &minor) != 2) return false;
 
-    return 10000 * major + 100 * minor < FORMAT_LEVEL_OLDEST;
+    /* A development build, such as 0.4.0-dev, precedes its release. */
+    const unsigned level = 10000 * major + 100 * minor;
+    return level < FORMAT_LEVEL_OLDEST || (level == FORMAT_LEVEL_OLDEST && strstr(version->text, ".0-") != NULL);
 }

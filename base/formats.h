@@ -71,6 +71,9 @@ static inline bool format_levels_have(struct format_levels levels, uint32_t leve
     return level >= levels.min && level <= levels.max;
 }
 
+/* The advice for data below FORMAT_LEVEL_OLDEST. */
+#define FORMAT_MIGRATE "convert it with tools/migrate/migrate.py of lockstep's sources (docs/upgrading.md)"
+
 struct format_text {
     char text[200];
 };
@@ -91,7 +94,7 @@ struct runtime_version {
     uint32_t format_min; /* the oldest snapshot format that the runtime reads */
 };
 
-/* Whether the runtime is from a release before FORMAT_LEVEL_OLDEST. */
+/* Whether the runtime is older than the release of FORMAT_LEVEL_OLDEST. */
 bool runtime_is_too_old(const struct runtime_version *version);
 
 static inline bool runtime_reads_format(const struct runtime_version *version, uint32_t format)

@@ -201,6 +201,7 @@ FOLDERS = {
     **{f"cli/{subject}": BELOW_CLI + ["cli/common/"] for subject in ("client", "node", "help", "shards")},
     "cli": BELOW_CLI,
     "examples": ["lockstep/"],
+    "tools/migrate": ["lockstep/"],
     "tests": [""],
 }
 

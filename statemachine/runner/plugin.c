@@ -339,7 +339,11 @@ static int read_table(const char *path, void *handle, struct lockstep_machine *r
     /* Only size and abi have a fixed place in every ABI, so check them before reading anything else. */
     uint32_t head[2] = {0, LOCKSTEP_MACHINE_ABI}; /* the members size and abi */
     if (table_bytes >= sizeof head) memcpy(head, table, sizeof head);
-    if (head[1] < FORMAT_LEVEL_FIRST || head[1] > FORMAT_LEVEL)
+    if (head[1] < FORMAT_LEVEL_FIRST)
+        return text_fail(LOCKSTEP_EABI, why, why_capacity,
+                         "plugin %s: it is from before the first release; build the file again with this lockstep",
+                         path);
+    if (head[1] > FORMAT_LEVEL)
         return text_fail(LOCKSTEP_EABI, why, why_capacity, "plugin %s: %s, or build the file again with this lockstep",
                          path, format_refusal(head[1]).text);
 

@@ -52,12 +52,11 @@ void version_needs_follow(struct version_needs *needs, const struct storage_conf
 const char *version_needs_too_old(const struct version_needs *needs, uint32_t format_level)
 {
     if (format_level >= FORMAT_LEVEL_FIRST && format_level < FORMAT_LEVEL_OLDEST)
-        return "is too old for this release (format level below 400); use lockstep 0.4 first, and run "
-               "`lockstep cluster finalize-upgrade`";
+        return "is too old for this release (format level below 400); " FORMAT_MIGRATE;
 
-    if (needs->has_old_runtime)
-        return "needs a plugin whose runtime is older than 0.4; use lockstep 0.4 first, upgrade to a rebuilt plugin, "
-               "and wait for a snapshot";
+    /* Only some builds of 0.4.0-dev have a runtime that is too old, and no build of a later level runs those. */
+    if (needs->has_old_runtime && format_level <= FORMAT_LEVEL_OLDEST)
+        return "needs a plugin whose runtime is older than 0.4; " FORMAT_MIGRATE;
     return NULL;
 }
 

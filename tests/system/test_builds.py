@@ -483,7 +483,7 @@ class TooOld(Upgrade):
             record_seal(boot, at)
         (node.data / "boot").write_bytes(boot)
 
-        advice, own = "use lockstep 0.4 first", ("--config", node.config, "--node", node.name)
+        advice, own = "tools/migrate/migrate.py", ("--config", node.config, "--node", node.name)
         before = contents(node.data), contents(backup.parent)
         for command in (
             ("serve", *own),

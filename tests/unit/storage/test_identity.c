@@ -235,7 +235,7 @@ TEST(other_formats_are_refused_by_version_with_the_way_over) /* J14 */
         uint32_t format;
         const char *version, *advice;
     } others[] = {{10200, "needs a newer release (format level 10200)", "use lockstep 1.2"},
-                  {4, "from before the first release", "use that build"}};
+                  {4, "from before the first release", "tools/migrate/migrate.py"}};
     ck_assert_int_eq(open_as("n1"), 0);
     identity_close(directory);
     directory = NULL;

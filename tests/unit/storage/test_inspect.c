@@ -492,7 +492,7 @@ TEST(a_newer_state_record_is_refused_with_the_release_to_use)
 TEST(an_older_state_record_is_refused_with_the_release_to_use) /* another layout, not corruption */
 {
     patch_value(TABLE_STATE, 1, 8, 1, 4, 0);
-    check_refused("data.mdb", "use that build");
+    check_refused("data.mdb", "tools/migrate/migrate.py");
 }
 
 TEST(a_newer_entry_in_the_log_is_refused_with_the_release_to_use)

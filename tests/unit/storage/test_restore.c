@@ -580,12 +580,15 @@ static const struct age {
     raft_index changed_at;
     const char *advice; /* NULL = the cluster is not too old */
 } ages[] = {
-    {{200, 200}, {"", ""}, CONFIGURATION_AT, "use lockstep 0.4 first, and run `lockstep cluster finalize-upgrade`"},
+    {{200, 200}, {"", ""}, CONFIGURATION_AT, "(format level below 400); " FORMAT_MIGRATE},
     {{200, 400}, {"", ""}, CONFIGURATION_AT, NULL},
-    {{400, 400}, {"managed 0.3.0", "managed 0.3.0"}, CONFIGURATION_AT, "upgrade to a rebuilt plugin"},
-    {{400, 400}, {"entities 0.3.0", "entities 0.4.0"}, CONFIGURATION_AT, "wait for a snapshot"},
-    {{400, 400}, {"managed 0.4.0", "managed 0.2.0"}, CONFIGURATION_AT, "upgrade to a rebuilt plugin"},
+    {{400, 400}, {"managed 0.3.0", "managed 0.3.0"}, CONFIGURATION_AT, "older than 0.4; " FORMAT_MIGRATE},
+    {{400, 400}, {"entities 0.3.0", "entities 0.4.0"}, CONFIGURATION_AT, "older than 0.4; " FORMAT_MIGRATE},
+    {{400, 400}, {"managed 0.4.0", "managed 0.2.0"}, CONFIGURATION_AT, "older than 0.4; " FORMAT_MIGRATE},
     {{200, 400}, {"managed 0.3.0", "managed 0.4.0"}, SNAPSHOT_AT - 1, NULL},
+    {{200, 400}, {"managed 0.4.0-dev", "managed 0.4.0-dev"}, CONFIGURATION_AT, "older than 0.4; " FORMAT_MIGRATE},
+    {{400, 500}, {"managed 0.4.0-dev", "managed 0.4.0-dev"}, CONFIGURATION_AT, NULL},
+    {{400, 400}, {"managed 0.4.1-dev", "managed 0.5.0-dev"}, CONFIGURATION_AT, NULL},
 };
 
 static void configurations_age(const struct age *age, struct configuration *changed)
