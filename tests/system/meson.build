@@ -60,6 +60,7 @@ system_tests = {
   'exit_codes': ['exit_codes'],
   'failover': ['failover'],
   'fault': ['fault'],
+  'formats': ['formats', 'Recent'],
   'forwarded_port': ['forwarded_port'],
   'grpc': ['grpc', 'Conformance'],
   'grpc_without_quorum': ['grpc', 'WithoutQuorum'],

@@ -178,8 +178,9 @@ long_sanitizers() {
 long_upgrade() {
     local -x LOCKSTEP_FULL=1
     local file
-    ensure build test typescript node system
+    ensure build test typescript node system migrate
     built || return
+    check "data of every format, and its migration" system_python tests/system/test_formats.py
     check "backups, data directories and plugins of releases" system_python tests/system/test_upgrade.py Samples Plugins
     check "upgrade to another runtime: Rust" system_python tests/system/test_runtimes.py Rust
     check "upgrade from the last release: kv" system_python tests/system/test_upgrade.py Kv Addresses

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Other builds of lockstep: one with a format level that exists only in tests, and those of the recorded releases.
+"""Other builds of lockstep: one with a format level that exists only in tests, and those of old commits.
 
-Each is built once, in build/programs. `python3 -m harness.programs` builds the next level; CI needs no other."""
+Each is built once, in build/programs. `python3 -m harness.programs` builds those that CI needs."""
 
 import contextlib
 import dataclasses
@@ -13,19 +13,35 @@ import pathlib
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
 
 from harness import node, python_client, settings
+
+sys.path.append(str(settings.SOURCE / "tools/migrate"))
+import commands
 
 RECORDS = settings.SOURCE / "tests/releases"
 FOLDER = settings.BUILD / "programs"
 
 # CI builds the next level on every run, and runs it only briefly, so compiling must be as cheap as possible.
-NEXT_LEVEL_OPTIONS = ("-Doptimization=0", "-Dunity=on", "-Dunity_size=16", "-Dtypescript=disabled")
+UNITY_OPTIONS = ("-Dunity=on", "-Dunity_size=16")
+NEXT_LEVEL_OPTIONS = ("-Doptimization=0", *UNITY_OPTIONS, "-Dtypescript=disabled")
 NEXT_LEVEL_TARGETS = ("lockstep", "kv.so")
 # The extended suite `upgrade` runs a release with large states and with every kind of state machine.
 RELEASE_OPTIONS = ("-Doptimization=1", "-Dtypescript=enabled")
 RELEASE_TARGETS = ("lockstep", "kv.so", "etcd-api.so", "sql.so", "lockstep-transcode.so")
+
+# A commit that writes each old format: storage formats below 200, and format levels from there on.
+FORMAT_COMMITS = {
+    2: "8185b8e9106bff0f21cebdbeade4052f7be305ef",
+    3: "2a84de35c048b1b498e9826ec2873d42698c7b42",
+    4: "4593fc821e6579e394684370b1c1fd89a5d1e844",
+    200: "5adaa556d167fbbb9aef7a2f6e9ac349669cdc4f",
+    400: "a75845cff4122c45e8ec2cdfef9f59c481d80aa8",
+    500: "36bfbc72c4cff084006246f26bd7c89835c3b28d",
+}
+RECENT_LEVELS = (400, 500)  # these open without a migration
 
 MIXES = {"LOCKSTEP_MIX_BUILDS": "1"}  # for a node: today's build may be a development build
 
@@ -77,7 +93,8 @@ class Program:
 
     @property
     def typescript_package(self):
-        return self.source / "extensions/typescript/lockstep-machine"
+        parent = "extensions" if (self.source / "extensions").exists() else "sdk"
+        return self.source / parent / "typescript/lockstep-machine"
 
     def node_package(self):
         """The directory of this build's package for Node.js, ready to be imported."""
@@ -117,11 +134,15 @@ def source_of(commit):
     source = FOLDER / commit
     with alone():
         if not source.exists():
-            with tempfile.TemporaryDirectory(dir=FOLDER) as work:
-                git_here("archive", f"--add-virtual-file=.commit:{commit}", "--output", f"{work}/source.tar", commit)
-                shutil.unpack_archive(f"{work}/source.tar", f"{work}/source")
-                os.rename(f"{work}/source", source)
+            commands.unpack(commit, source)
     return source
+
+
+def quick_build(format_number):
+    """An unoptimised build without TypeScript, which tools/migrate also uses. Older commits fail as unity builds."""
+    commit = FORMAT_COMMITS[format_number]
+    binary = commands.build(commit, FOLDER, "kv.so", options=UNITY_OPTIONS if format_number >= 500 else ())
+    return Program(FOLDER / commit, binary.parent)
 
 
 @functools.cache
@@ -212,3 +233,5 @@ def last_release():
 
 if __name__ == "__main__":
     print(next_level())
+    for level in RECENT_LEVELS:
+        print(quick_build(level))

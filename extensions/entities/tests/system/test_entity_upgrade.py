@@ -10,6 +10,7 @@ from harness.case import main, say
 from harness.cluster import until
 from harness.shards import Shards
 from test_builds import Load, Upgrade, counts_on
+from test_formats import OldCluster, Stored, written
 from test_upgrade import ROWS, Procedure
 
 
@@ -170,6 +171,47 @@ class FromLastRelease(Procedure, ShopCase):
         idle = {entity["address"]: int(entity["fields"]["orders"]) for entity in self.entities("customer/idle-")}
         self.assertTrue(idle == {f"customer/idle-{n}": 1 for n in range(ROWS)})
         self.step(f"{ROWS} idle entities are intact")
+
+
+class StoredShop(Stored):
+    has_map = True
+    ORDERS = 500
+
+    def plugin(self, program, folder):
+        return program.machine(written(folder, "order.c", (program.shop / "order.c").read_text()))
+
+    def fill(self):
+        for number in range(self.ORDERS):
+            self.nodes.nodes[0].ask(f"order/{number}", "place", customer=number, cents=number + 1)
+
+    def change(self):
+        self.ask("ask", "order/last", "place", "customer=1", "cents=4321")
+
+    def check(self):
+        orders = [json.loads(line) for line in self.ask("list", "order", "-o", "json").splitlines()]
+        cents = {order["address"]: int(order["fields"]["cents"]) for order in orders}
+        self.assertEqual(cents, {f"order/{n}": n + 1 for n in range(self.ORDERS)} | {"order/last": 4321})
+        self.assertIn("payments", self.ask("jobs"))
+
+    def test_entities_open_with_their_jobs(self):
+        self.check_formats(number for number in programs.FORMAT_COMMITS if number >= 200)
+
+    def test_a_shard_of_level_200_is_rejected_by_name(self):
+        self.new_cluster(200)
+        first, second = self.nodes, OldCluster(self.folder / "second", 1, name="second")
+        self.addCleanup(second.close)
+        for self.nodes in (second, first):
+            self.nodes.nodes[0].environment["LOCKSTEP_ALLOW_SHARDS"] = "true"
+            self.configure(self.old_plugin)
+            self.start(self.old, bootstrap=True)
+        self.ask("shard", "add", second.endpoints()[0])
+        self.lockstep("backup", "create", "--from", first.endpoints()[0], "--to", self.folder / "backup")
+        second.stop()
+        self.stop()
+
+        plugin = self.rebuilt_plugin()
+        for stored in (first.nodes[0].data, self.folder / "backup"):
+            self.assertIn("shards cannot be migrated", self.migrate(stored, "--machine", plugin, code=1))
 
 
 if __name__ == "__main__":

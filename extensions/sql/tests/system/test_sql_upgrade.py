@@ -6,9 +6,10 @@ import json
 import re
 import sqlite3
 
-from harness import settings
+from harness import programs, settings
 from harness.case import main
 from test_builds import Load, counts_on
+from test_formats import Stored
 from test_upgrade import ROWS, Procedure, value_of
 
 SCHEMA = (
@@ -92,6 +93,27 @@ class Sql(Procedure):
         self.fill(insert_customers())
 
         self.upgrade_under_load(self.build(self.new, "migrated", SCHEMA, REBUILD))
+
+
+class StoredSql(Stored):
+    has_map = True
+
+    def plugin(self, program, folder):
+        return program.build / "sql.so"
+
+    def fill(self):
+        self.propose([SCHEMA, *(f"INSERT INTO customers VALUES({n}, '{value_of(n) * 20}')" for n in range(200))])
+
+    def change(self):
+        self.propose([f"{PLACE_ORDER};", "DELETE FROM customers WHERE id = 199;"])
+
+    def check(self):
+        self.assertIn("19701", self.ask("query", "SELECT sum(id) FROM customers WHERE length(name) = 640"))
+        self.assertIn("123", self.ask("query", f"SELECT id FROM customers WHERE name = '{value_of(123) * 20}'"))
+        self.assertEqual(re.sub(r"\D", "", self.ask("propose", PLACE_ORDER)), "2")
+
+    def test_a_database_opens(self):
+        self.check_formats(programs.RECENT_LEVELS)
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ from harness.case import main
 from harness.cluster import until
 from harness.typescript import npm_install
 from test_builds import Load, counts_on
+from test_formats import Stored
 from test_upgrade import EXIT_REFUSED, LONG_SECONDS, ROWS, Procedure, value_of
 
 
@@ -127,6 +128,35 @@ class TypeScript(Procedure):
         self.assertEqual(int(self.ask("propose", "place")), 1)
         for where, expected in (({}, ROWS), ({"name": names[-1]}, 1)):
             self.assertEqual(int(self.ask("query", json.dumps({"count": where}))), expected)
+
+
+class StoredTypeScript(Stored):
+    has_map = True
+
+    def plugin(self, program, folder):
+        shutil.copytree(program.typescript_package, folder / "lockstep-machine")
+        npm_install(folder)
+        (folder / "shop.ts").write_text(APPLICATION)
+        programs.run(program.path, "machine", "build", "shop.ts", directory=folder)
+        return folder / "shop.so"
+
+    def fill(self):
+        self.propose(
+            f"fill {json.dumps([value_of(n) * 8 for n in range(first, first + 50)])}" for first in (0, 50, 100)
+        )
+
+    def change(self):
+        self.propose(["place"])
+
+    def check(self):
+        for where, count in (({}, "150"), ({"name": value_of(7) * 8}, "1")):
+            self.assertEqual(self.ask("query", json.dumps({"count": where})).strip(), count)
+
+        # The order's timer adds a job.
+        self.wait_for(lambda: "mail" in self.ask("jobs"))
+
+    def test_tables_timers_and_jobs_open(self):
+        self.check_formats(programs.RECENT_LEVELS)
 
 
 if __name__ == "__main__":
