@@ -44,7 +44,10 @@ bool runtime_is_too_old(const struct runtime_version *version)
     unsigned major, minor;
     if (sscanf(version->text, "%*s %4u.%2u", &major, &minor) != 2) return false;
 
-    /* A development build, such as 0.4.0-dev, precedes its release. */
-    const unsigned level = 10000 * major + 100 * minor;
-    return level < FORMAT_LEVEL_OLDEST || (level == FORMAT_LEVEL_OLDEST && strstr(version->text, ".0-") != NULL);
+    return 10000 * major + 100 * minor < FORMAT_LEVEL_OLDEST;
+}
+
+bool runtime_may_be_too_old(const struct runtime_version *version)
+{
+    return strstr(version->text, " 0.4.0-") != NULL;
 }

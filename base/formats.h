@@ -96,6 +96,8 @@ struct runtime_version {
 
 /* Whether the runtime is older than the release of FORMAT_LEVEL_OLDEST. */
 bool runtime_is_too_old(const struct runtime_version *version);
+/* Whether it is from a development build that precedes that release. Only the later ones of those can run here. */
+bool runtime_may_be_too_old(const struct runtime_version *version);
 
 static inline bool runtime_reads_format(const struct runtime_version *version, uint32_t format)
 {

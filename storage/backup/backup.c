@@ -208,7 +208,7 @@ bool backup_head_has_old_runtime(const struct backup_head *head)
 {
     struct backup_summary summary;
     backup_summary_begin(&summary, head);
-    return summary.versions.has_old_runtime;
+    return summary.versions.has_old_runtime || summary.versions.has_doubtful_runtime;
 }
 
 int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *ret)

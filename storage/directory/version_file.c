@@ -33,6 +33,10 @@ void version_needs_follow(struct version_needs *needs, const struct storage_conf
     if (needs->count == 0) needs->of[needs->count++] = (struct version_need){{needs->base + 1, 0}, record->active};
     if (runtime_is_too_old(&record->active.runtime)) needs->has_old_runtime = true;
 
+    /* A cluster has reached a later level only with a runtime that still runs. */
+    needs->has_doubtful_runtime |= runtime_may_be_too_old(&record->active.runtime);
+    if (next->configuration.format_level > FORMAT_LEVEL_OLDEST) needs->has_doubtful_runtime = false;
+
     /* Every configuration repeats the newest machine change. Count a change only at the entry that made it. */
     const struct machine_change *change = &record->newest;
     if (next->index <= needs->base || change->index != next->index) return;
@@ -54,8 +58,7 @@ const char *version_needs_too_old(const struct version_needs *needs, uint32_t fo
     if (format_level >= FORMAT_LEVEL_FIRST && format_level < FORMAT_LEVEL_OLDEST)
         return "is too old for this release (format level below 400); " FORMAT_MIGRATE;
 
-    /* Only some builds of 0.4.0-dev have a runtime that is too old, and no build of a later level runs those. */
-    if (needs->has_old_runtime && format_level <= FORMAT_LEVEL_OLDEST)
+    if (needs->has_old_runtime || needs->has_doubtful_runtime)
         return "needs a plugin whose runtime is older than 0.4; " FORMAT_MIGRATE;
     return NULL;
 }

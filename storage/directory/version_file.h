@@ -27,9 +27,10 @@ struct version_list {
 
 /* The versions that apply the log after a snapshot, each once, in the order of their first use. */
 struct version_needs {
-    raft_index base;      /* the snapshot's last entry; 0 = no snapshot */
-    raft_index outdated;  /* X6: a machine change that affects a command in the snapshot; 0 = none */
-    bool has_old_runtime; /* runtime_is_too_old() for the snapshot's writer, or for a later version */
+    raft_index base;           /* the snapshot's last entry; 0 = no snapshot */
+    raft_index outdated;       /* X6: a machine change that affects a command in the snapshot; 0 = none */
+    bool has_old_runtime;      /* runtime_is_too_old() for the snapshot's writer, or for a later version */
+    bool has_doubtful_runtime; /* likewise runtime_may_be_too_old(), unless a later format level has disproved it */
     unsigned count;
     struct version_need {
         struct log_point from;

@@ -587,6 +587,7 @@ static const struct age {
     {{400, 400}, {"managed 0.4.0", "managed 0.2.0"}, CONFIGURATION_AT, "older than 0.4; " FORMAT_MIGRATE},
     {{200, 400}, {"managed 0.3.0", "managed 0.4.0"}, SNAPSHOT_AT - 1, NULL},
     {{200, 400}, {"managed 0.4.0-dev", "managed 0.4.0-dev"}, CONFIGURATION_AT, "older than 0.4; " FORMAT_MIGRATE},
+    {{400, 500}, {"managed 0.3.0", "managed 0.5.0"}, CONFIGURATION_AT, "older than 0.4; " FORMAT_MIGRATE},
     {{400, 500}, {"managed 0.4.0-dev", "managed 0.4.0-dev"}, CONFIGURATION_AT, NULL},
     {{400, 400}, {"managed 0.4.1-dev", "managed 0.5.0-dev"}, CONFIGURATION_AT, NULL},
 };
