@@ -106,7 +106,7 @@ class Json(Case):
         self.fails(404, 12, "no method", COUNTER + "Unserved")
         self.fails(405, 12, "use POST", "/add", method="GET")
         self.fails(403, 7, "web page", "/add", {"number": 1}, Origin="null")
-        self.fails(403, 7, "public name", "/add", {"number": 1}, Host="evil.example")
+        self.fails(403, 7, "allow_hosts", "/add", {"number": 1}, Host="evil.example")
         self.fails(405, 12, "use POST", "/total", method="DELETE")
         self.assertEqual(self.fails(400, 3, "nubmer", "/add", {"nubmer": 1}), "not-appended")
         self.assertEqual(self.fails(400, 3, "no parameters", "/add?number=1"), "not-appended")
