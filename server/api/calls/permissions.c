@@ -140,7 +140,11 @@ static int admission_check_limited(struct call *call, uint32_t kind, struct slic
 
     /* Administrative methods affect the whole state, so no limited permission covers them. */
     struct target target = target_of_request(kind, request);
-    if (method != NULL && method->permission != 0) target.kind = TARGET_STATE;
+    if (method != NULL && method->permission != 0) {
+        /* If the client also lacks the method's own permission, the denial names that one. */
+        if (admission_require_permission(call, method->permission) != 0) return LOCKSTEP_EDENIED;
+        target.kind = TARGET_STATE;
+    }
     return admission_lets_writer_read(call, kind, target) ? 0 : admission_check_scope(call, permission, target);
 }
 
