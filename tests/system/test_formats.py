@@ -283,6 +283,7 @@ class Migrated(StoredKv):
                 (node,) = cluster.nodes
                 programs.run(settings.PROGRAM, "backup", "restore", backup, "--config", node.config, "--node", "n1")
                 self.assertEqual(cluster.start().ready().read(b"get last").code, code)
+                cluster.stop()  # its files would change during the next migration
 
     def test_a_directory_that_was_finalized_with_its_old_plugin_is_rejected_and_migrated(self):
         self.new_cluster(200)
