@@ -563,24 +563,36 @@ static void alerts_faults(struct health *health)
 
 /* --- an update --- */
 
-/* Logs an event for each problem of a member that has ended. */
+/* Whether a problem is now listed at a higher level, which is another row with the same name. */
+static bool alerts_has_worsened(const struct alert_target *target, enum problem_code code)
+{
+    const struct problem_kind *kind = &problem_kinds[code];
+    for (enum problem_code other = 0; other < PROBLEM_ROWS; other++) {
+        const bool is_worse = target->now.shown[other] && problem_kinds[other].level > kind->level;
+        if (is_worse && strcmp(problem_kinds[other].code, kind->code) == 0) return true;
+    }
+    return false;
+}
+
+/* Logs an event for each problem of a member, or of the whole cluster, that has ended. */
 static void alerts_note_ends(struct health *health, unsigned peer)
 {
     const struct alert_target *target = &health->alerts->targets[peer];
     const char *name = alerts_name(health, peer);
 
     /* The problems of a silent member have not ended; they are merely unknown. */
-    if (!node_view_of(health, peer)->is_heard) return;
+    if (peer != OVERVIEW_NOBODY && !node_view_of(health, peer)->is_heard) return;
 
     for (enum problem_code code = 0; code < PROBLEM_ROWS; code++) {
         if (!target->before.shown[code] || target->now.shown[code] || !alerts_is_event(code)) continue;
+        if (alerts_has_worsened(target, code)) continue;
 
         const struct text_bytes age = text_about_duration(target->age_ms[code] + health->alerts->passed_ms);
         if (code == PROBLEM_MEMBER_UNREACHABLE)
             node_event_log_add(&health->common, LEVEL_OK, name, "%s answers again, after %s.", name, age.text);
         else
-            node_event_log_add(&health->common, LEVEL_OK, name, "%s: \"%s\" has ended, after %s.", name,
-                               problem_kinds[code].cell, age.text);
+            node_event_log_add(&health->common, LEVEL_OK, name, "%s: \"%s\" has ended, after %s.",
+                               peer != OVERVIEW_NOBODY ? name : "The cluster", problem_kinds[code].cell, age.text);
     }
 }
 
@@ -635,7 +647,7 @@ void node_alerts_collect(struct health *health, const struct node_status *status
     alerts_application(health, &ret->application);
     alerts_faults(health);
 
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) alerts_note_ends(health, peer);
+    for (unsigned peer = 0; peer <= OVERVIEW_NOBODY; peer++) alerts_note_ends(health, peer);
     for (enum problem_code code = 0; code < PROBLEM_ROWS; code++)
         ret->own_problems[code] =
             targets[health->options.self].now.shown[code] || targets[OVERVIEW_NOBODY].now.shown[code];

@@ -842,6 +842,21 @@ TEST(state_that_moves_around_its_quota_is_one_problem)
     }
 }
 
+TEST(problem_of_the_cluster_ends_with_an_event_but_not_when_it_gets_worse)
+{
+    static const struct {
+        uint64_t mib;
+        const char *newest_event;
+    } steps[] = {{85, "The state uses 85 MiB"}, {110, "rejected"}, {1, "The cluster: \"quota reached\" has ended"}};
+    begin();
+    for (int i = 0; i < ROWS(steps); i++) {
+        figures_begin()->totals.bytes = steps[i].mib << 20;
+        figures_publish();
+        cluster_run(cluster, SECOND);
+        expect_words(view(other)->events[0].text, steps[i].newest_event);
+    }
+}
+
 TEST(managed_state_reaches_its_quota_within_the_margin_and_no_timer_waits)
 {
     static const struct {
