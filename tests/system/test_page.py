@@ -257,8 +257,10 @@ class Views(PageCase):
         answer["history"].update(
             first=0, next=600, apply_lag_us=list(range(599_000, -1, -1000)), leader=[1] * 400 + [0] + [2] * 199
         )
+        answer["events"] = [{"time_ms": answer["time_ms"], "level": "info", "text": "n1 has restarted."}] * 32
         self.open(node, answer)
-        self.assertEqual(self.see(lambda view: view.seconds == 600, "ten-minutes").changes, 1)
+        view = self.see(lambda view: view.seconds == 600, "ten-minutes")
+        self.assertEqual((view.changes, len(view.events)), (1, 32))
 
         def pointed_age():
             return int(self.view().captions[3].split()[3])
@@ -319,7 +321,7 @@ class Data(PageCase):
         self.turn("#next", f"c{HOSTILE}")
         view = self.see(lambda view: view.disabled == ["Next"], "data-hostile")
         self.assertIn(f'{json.dumps([HOSTILE])} null {2**64 - 1} {{"$date":{{}}}} WWW', view.listing)
-        self.assertIn(f"W… d cannot be shown as a JSON object: {HOSTILE}", view.listing)
+        self.assertIn(f" {'W' * 9000} d cannot be shown as a JSON object: {HOSTILE}", view.listing)
         self.assertEqual((view.images, view.links), (0, []))
         self.turn("#previous", "a00")
 
@@ -331,6 +333,36 @@ class Data(PageCase):
         self.turn("#next", f"c{HOSTILE}")
         self.filter_by(r"b\x00")
         self.see(lambda view: view.listed == [r"b\x00\xff&+%"])
+
+    def test_values_are_shown_as_they_are_stored(self):
+        node = self.documents().start().leader()
+        node.write(b'a|{"n":25000000000000000001,"sum":12345678901234567.89,"rates":[1.10,-0,1e2]}')
+        node.write(rb'b|{"n":"\u0001\u0002","sum":"\\x01\u202e\udcff\n","rates":["\u007f"]}')
+        node.write(f"c|{'日本語' * 107}".encode())
+        node.write(b"d|" + b"\xe6\x97" * 200)
+
+        self.browser.do("open", f"{page_of(node)}#source=table/documents")
+        listing = self.see(lambda view: view.listed, "data-values").listing
+        self.assertIn("a 25000000000000000001 12345678901234567.89 [1.10,-0,1e2] b", listing)
+        self.assertIn(r'b \x01\x02 \x5cx01\xe2\x80\xae\xff\x0a ["\x7f"] c', listing)
+
+        self.browser.do("fill", "#source", "keys")
+        listing = self.see(lambda view: view.listing.startswith("Key Value"), "data-keys").listing
+        self.assertIn(f"c {'日本語' * 28}日… 963 B", listing)
+        self.assertIn("d " + r"\xe6\x97" * 128 + "… 400 B", listing)
+
+    def test_a_browser_with_a_certificate_gets_the_page_and_the_data_on_the_tls_port(self):
+        cluster = self.documents()
+        cluster.identity = cluster.secure()
+        operator = cluster.grant("ada", ["monitor", "read", "operate"])
+        node = cluster.start().leader()
+        node.write(b'a|{"customer":"bob"}')
+
+        self.browser = Browser(operator)
+        self.addCleanup(self.browser.close)
+        self.assertEqual(self.browser.do("open", f"https://{node.client_endpoint}/#source=table/documents"), 200)
+        self.see_health()
+        self.see(lambda view: view.listing == "Id customer a bob")
 
     def test_a_page_can_end_with_the_longest_key(self):
         node = self.documents().start().leader()

@@ -5,7 +5,6 @@ const POLL_MS = 1000;
 const POLL_HIDDEN_MS = 10000;
 const SILENT_MS = 4000;
 const MISSED_POLLS_MAX = 10;
-const EVENTS_MAX = 8;
 const RATE_POLLS = 6; // a method's calls per second are averaged over so many answers
 const SPANS_S = [60, 120, 300, 600]; // the charts show the shortest span that holds all rows
 
@@ -85,6 +84,41 @@ function duration(ms) {
   const [size, unit] = units.find(([size]) => ms >= 2 * size) ?? [1000, 's'];
   return `${Math.max(0, Math.floor(ms / size))} ${unit}`;
 }
+
+// --- showing stored data as it is ---
+
+// A reviver for JSON.parse(). A number that JavaScript would round or respell, such as 1.10, keeps its text.
+const keepDigits = (_, value, { source }) =>
+  typeof value === 'number' && String(value) !== source ? JSON.rawJSON(source) : value;
+
+// Binary data is kept as a string with one character per byte, as atob() returns it.
+const utf8Of = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join('');
+const hexOf = (byte) => byte.charCodeAt(0).toString(16).padStart(2, '0');
+const escapeBytes = (binary) => binary.replace(/./gs, (byte) => `\\x${hexOf(byte)}`);
+
+// Characters without a glyph. The two joiners are an ordinary part of emoji and of many scripts.
+const INVISIBLE = /(?!\u200c|\u200d)[\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/gu;
+const AMBIGUOUS_BACKSLASH = /\\(?=x[\da-fA-F]{2})/g;
+
+// The node writes a byte that is not UTF-8 as a lone surrogate, from \udc80 to \udcff.
+function escapeCharacter(character) {
+  if (character.isWellFormed()) return escapeBytes(utf8Of(character));
+
+  const unit = character.charCodeAt(0);
+  return unit >= 0xdc80 && unit <= 0xdcff ? escapeBytes(String.fromCharCode(unit & 0xff)) : `\\u${unit.toString(16)}`;
+}
+
+// Unprintable bytes are shown as \xHH, which the user can also type into a filter.
+const escapeText = (text) => text.replace(AMBIGUOUS_BACKSLASH, escapeBytes).replace(INVISIBLE, escapeCharacter);
+const escapeBinary = (binary) => binary.replace(AMBIGUOUS_BACKSLASH, escapeBytes).replace(/[^ -~]/g, escapeBytes);
+const jsonText = (value) => JSON.stringify(value)?.replace(INVISIBLE, escapeCharacter);
+
+// A line break stays one, except at the end, where it could not be seen.
+const escapeLines = (text) =>
+  text
+    .split(/\n(?!$)/)
+    .map(escapeText)
+    .join('\n');
 
 // --- header and cluster health ---
 
@@ -739,7 +773,7 @@ let chosen = {}; // the type and the key that the user wants, and the node's ans
 async function read(path, things = 'Entities') {
   try {
     const answer = await fetch(`v1/${path}`, { signal: AbortSignal.timeout(SILENT_MS) });
-    if (answer.ok) return { value: await answer.json() };
+    if (answer.ok) return { value: JSON.parse(await answer.text(), keepDigits) };
 
     // The monitor port has no /v1 paths, and answers with a plain-text 404.
     const isJson = answer.headers.get('content-type')?.includes('json');
@@ -768,14 +802,14 @@ function readEntity(type, key) {
   return read(`entities/${encodeURIComponent(type)}/${encodeURIComponent(key)}`);
 }
 
-// The node sends a number as a string if JavaScript would round it, so every value is shown as it comes.
 function valueShape(value) {
+  if (JSON.isRawJSON(value)) return value.rawJSON;
   if (value.length === 0) return span('soft', 'empty');
   if (Array.isArray(value))
     return value.flatMap((item) =>
-      typeof item === 'object' ? valueShape(item) : [html('code', {}, valueShape(item)), ' '],
+      typeof item === 'object' && !JSON.isRawJSON(item) ? valueShape(item) : [html('code', {}, valueShape(item)), ' '],
     );
-  return typeof value === 'object' ? definitions(value, valueShape) : String(value);
+  return typeof value === 'object' ? definitions(value, valueShape) : escapeText(String(value));
 }
 
 const definitions = (object, show = (value) => value) =>
@@ -797,7 +831,7 @@ function entityDetails({ type, key, phase, stopped, timer, record }) {
     Phase: [html('b', { class: 'first' }, phase), stopped && html('b', { class: 'warn' }, ', stopped after a fault')],
     Timer: timerWords(timer),
   };
-  return [html('h3', {}, `${type}/${key}`), definitions(summary), definitions(record, valueShape)];
+  return [html('h3', {}, `${type}/${escapeText(key)}`), definitions(summary), definitions(record, valueShape)];
 }
 
 function drawEntities() {
@@ -857,7 +891,7 @@ function onLookUp(event) {
 
 const PAGE_ROWS = 25;
 const FIELD_COLUMNS_MAX = 24;
-const VALUE_CHARACTERS_MAX = 2000;
+const SHORT_VALUE_CHARACTERS = 200; // about what a value's box shows without scrolling
 const EMPTY_PAGES_MAX = 20;
 const CONTENTS = 'The contents of the state';
 
@@ -866,17 +900,23 @@ const CONTENTS = 'The contents of the state';
 let sources = [];
 let browsed = {}; // the selection, the cursors of the pages up to the current one, and that page
 
-// Keys and ids can have any bytes. They are kept as strings with one character per byte, as atob() returns them.
-const utf8Of = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join('');
+// Keys, ids and values can have any bytes. The node sends them as NAME if they are UTF-8, and otherwise as NAME_base64.
 const binaryOf = (object, name) => (name in object ? utf8Of(object[name]) : atob(object[`${name}_base64`]));
-const hexOf = (byte) => byte.charCodeAt(0).toString(16).padStart(2, '0');
+const escaped = (object, name) => (name in object ? escapeText(object[name]) : escapeBinary(binaryOf(object, name)));
 const inUrl = (binary) => binary.replace(/[^\w/.-]/g, (byte) => `%${hexOf(byte)}`);
 
-// Unprintable bytes are shown as \xHH, which the user can also type into the filter.
-function escaped(object, name) {
-  const escape = (byte) => `\\x${hexOf(byte)}`;
-  if (name in object) return object[name].replace(/[^ -~\x80-\uffff]|\\(?=x)/g, escape);
-  return binaryOf(object, name).replace(/[^ -~]|\\(?=x)/g, escape);
+// The node sends only the beginning of a long value, which can end inside a character.
+function pairValueText(pair) {
+  const binary = binaryOf(pair, 'value');
+  if (binary.length === pair.size) return escaped(pair, 'value');
+
+  const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
+  const beginning = Uint8Array.from(binary, (byte) => byte.charCodeAt(0));
+  try {
+    return `${escapeText(decoder.decode(beginning, { stream: true }))}…`;
+  } catch {
+    return `${escapeBinary(binary)}…`;
+  }
 }
 
 const unescaped = (text) =>
@@ -910,10 +950,7 @@ const KEY_SOURCE = {
     const { value, why } = await read(`state/keys?${query}&count=${PAGE_ROWS}`, CONTENTS);
     if (!value) return { why };
 
-    const items = value.pairs.map((pair) => {
-      const ellipsis = binaryOf(pair, 'value').length < pair.size ? '…' : '';
-      return { cells: [escaped(pair, 'key'), escaped(pair, 'value') + ellipsis, bytes(pair.size)] };
-    });
+    const items = value.pairs.map((pair) => ({ cells: [escaped(pair, 'key'), pairValueText(pair), bytes(pair.size)] }));
     return { items, next: value.left > 0 && binaryOf(value.pairs.at(-1), 'key') };
   },
 };
@@ -954,23 +991,28 @@ async function readSources() {
 function fieldText(value) {
   const isTag = value && typeof value === 'object' && Object.keys(value).length === 1;
   const text = isTag ? (value.$date ?? value.$bigint) : value;
-  return typeof text === 'string' ? text : JSON.stringify(value);
+  return typeof text === 'string' ? escapeLines(text) : jsonText(value);
 }
 
-const shortened = (text) => (text.length > VALUE_CHARACTERS_MAX ? `${text.slice(0, VALUE_CHARACTERS_MAX)}…` : text);
-const valueBox = (text) => span('value', shortened(text));
+// A box has the whole value, and scrolls. That of a long value grows when it gets the focus.
+function valueBox(text) {
+  if (text.length <= SHORT_VALUE_CHARACTERS) return span('value', text);
+  return html('span', { class: 'value long', tabindex: 0, title: 'Click to enlarge' }, text);
+}
 
 // Each field gets a column. If the rows have too many different fields, one column has each row's JSON.
 function listingColumns({ titles }, items) {
   const fixed = titles.map((title, i) => ({ title, text: ({ cells }) => cells[i] }));
-  const errors = items.some(({ error }) => error) ? [{ title: 'Error', text: ({ error }) => error }] : [];
+  const errors = items.some(({ error }) => error)
+    ? [{ title: 'Error', text: ({ error }) => error && escapeLines(error) }]
+    : [];
 
   const names = [...new Set(items.flatMap(({ fields = {} }) => Object.keys(fields)))];
   if (names.length > FIELD_COLUMNS_MAX)
-    return [...fixed, ...errors, { title: 'Fields', text: ({ fields }) => JSON.stringify(fields) }];
+    return [...fixed, ...errors, { title: 'Fields', text: ({ fields }) => jsonText(fields) }];
 
   const columnOf = (name) => ({
-    title: name,
+    title: escapeText(name),
     text: ({ fields = {} }) => Object.hasOwn(fields, name) && fieldText(fields[name]),
   });
   return [...fixed, ...errors, ...names.map(columnOf)];
@@ -1238,7 +1280,7 @@ function onKey(event) {
 // --- events ---
 
 function drawEvents() {
-  const events = overview.events.slice(0, EVENTS_MAX);
+  const { events } = overview;
   const needsDay = events.some((event) => day(event.time_ms) !== day(overview.time_ms));
   update(
     byId('events'),

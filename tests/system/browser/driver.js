@@ -2,14 +2,17 @@
 // driver.js CHROMIUM PROFILE - a tab of Chromium for harness/browser.py. Each line of input is the JSON array
 // [action, ...arguments]. Each line of output has that action's result, and the page's faults since the previous line.
 import readline from 'node:readline';
+import { setTimeout as sleep } from 'node:timers/promises';
 import puppeteer from 'puppeteer-core';
 
 const WIDE = 1120;
 const NARROW = 390;
+const DOUBLE_CLICK_MS = 300;
 const [executablePath, userDataDir] = process.argv.slice(2);
 const browser = await puppeteer.launch({
   executablePath,
   userDataDir,
+  env: { ...process.env, HOME: userDataDir }, // where Chromium looks for certificates
   timeout: 120000,
   pipe: true, // Chromium ends when this process does
   acceptInsecureCerts: true,
@@ -129,6 +132,15 @@ const actions = {
     page.$$eval(selector, (elements) => elements.map((element) => element.innerText.replace(/\s+/g, ' '))),
   view: () => page.evaluate(view),
   click: (selector) => page.click(selector),
+  // Like a person, leaves time for the page to change between the two clicks.
+  async doubleClick(selector) {
+    await page.hover(selector);
+    for (const clickCount of [1, 2]) {
+      await page.mouse.down({ clickCount });
+      await page.mouse.up({ clickCount });
+      await sleep(DOUBLE_CLICK_MS);
+    }
+  },
   // Uses the keyboard. A click can miss a button if a table above it gains a row at that moment.
   async activate(selector) {
     await page.focus(selector);

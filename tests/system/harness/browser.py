@@ -2,6 +2,7 @@
 """A tab of Chromium. browser/driver.js has the actions."""
 
 import json
+import pathlib
 import shutil
 import subprocess
 import tempfile
@@ -10,12 +11,34 @@ import unittest
 from harness import node, process, settings
 
 
+def install_certificate(profile, identity):
+    """Import a client certificate as a user would, and let Chromium choose it without a dialog."""
+    if not shutil.which("pk12util"):
+        raise unittest.SkipTest("this test needs pk12util: install the package libnss3-tools")
+    database, bundle = profile / ".pki/nssdb", profile / "client.p12"
+    database.mkdir(parents=True)
+    export = ["openssl", "pkcs12", "-export", "-passout", "pass:test", "-out", bundle]
+    for command in (
+        [*export, "-in", identity.certificate, "-inkey", identity.key],
+        ["certutil", "-N", "-d", f"sql:{database}", "--empty-password"],
+        ["pk12util", "-i", bundle, "-d", f"sql:{database}", "-W", "test"],
+    ):
+        subprocess.run(command, check=True, capture_output=True)
+
+    any_site = {"*,*": {"setting": {"filters": [{}]}}}
+    preferences = {"profile": {"content_settings": {"exceptions": {"auto_select_certificate": any_site}}}}
+    (profile / "Default").mkdir()
+    (profile / "Default/Preferences").write_text(json.dumps(preferences))
+
+
 class Browser:
-    def __init__(self):
+    def __init__(self, identity=None):
         chromium = shutil.which("chromium")
         if not chromium:
             raise unittest.SkipTest("this test needs a browser: install the package chromium")
         self._profile = tempfile.mkdtemp(prefix="lockstep-chromium-")
+        if identity:
+            install_certificate(pathlib.Path(self._profile), identity)
         command = process.dies_with_us(["node", node.browser() / "driver.js", chromium, self._profile])
         self._driver = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8")
 
