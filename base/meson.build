@@ -17,6 +17,7 @@ lib_base = static_library(
   'random.c',
   'resolve.c',
   'text.c',
+  'text_reader.c',
   'tsan.c',
   'volume.c',
   implicit_include_directories: false, # -Ibase would put base/assert.h before <assert.h>

@@ -15,18 +15,14 @@ struct slice {
 #ifndef __cplusplus
 
 #include "base/buffer.h"
+#include "base/encoding.h"
 
 /* For "%.*s": the whole slice; or at most 60 bytes, which end between two characters. */
 #define SLICE_WHOLE(slice) (int)(slice).size, (slice).data
 #define SLICE_SHOWN(slice) slice_shown_bytes(slice), (slice).data
 static inline int slice_shown_bytes(struct slice slice)
 {
-    const size_t bytes_max = 60;
-    size_t bytes = slice.size < bytes_max ? slice.size : bytes_max;
-
-    /* Back up over UTF-8 continuation bytes, of which a character has at most three. */
-    while (bytes > bytes_max - 3 && bytes < slice.size && (slice.data[bytes] & 0xc0) == 0x80) bytes--;
-    return (int)bytes;
+    return (int)text_utf8_truncate(slice.data, slice.size, 60);
 }
 
 static inline struct slice slice_of(const char *text)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* text.c - parsing and formatting of sizes, durations and times; UTF-8, hex and base64; helpers for error messages. */
+/* text.c - parsing and formatting of sizes, durations and times; hex; helpers for error messages. */
 #include "base/text.h"
 
 #include <ctype.h>
@@ -149,8 +149,8 @@ bool text_parse_hex(const char *text, size_t digits, uint8_t *to)
     if (digits % 2 != 0) return false;
 
     for (size_t i = 0; i < digits; i++) {
-        if (!isxdigit((unsigned char)text[i])) return false;
-        int digit = text[i] <= '9' ? text[i] - '0' : (text[i] | 0x20) - 'a' + 10;
+        int digit = text_hex_digit(text[i]);
+        if (digit < 0) return false;
         if (i % 2 == 0)
             to[i / 2] = (uint8_t)(digit << 4);
         else
@@ -227,12 +227,26 @@ void text_printable(char *to, size_t capacity, const void *bytes, size_t count)
         if (to[i] < ' ' || to[i] > '~') to[i] = '?';
 }
 
+void text_vformat(char *to, size_t capacity, const char *format, va_list arguments)
+{
+    const int bytes = vsnprintf(to, capacity, format, arguments);
+    if (capacity > 0 && bytes > 0 && (size_t)bytes >= capacity) to[text_utf8_whole_bytes(to, capacity - 1)] = 0;
+}
+
+void text_format(char *to, size_t capacity, const char *format, ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    text_vformat(to, capacity, format, arguments);
+    va_end(arguments);
+}
+
 void text_append(char *text, size_t capacity, const char *format, ...)
 {
     size_t used = strlen(text);
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(text + used, capacity - used, format, arguments);
+    text_vformat(text + used, capacity - used, format, arguments);
     va_end(arguments);
 }
 
@@ -240,7 +254,7 @@ int text_fail(int error, char *why, size_t why_capacity, const char *format, ...
 {
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(why, why_capacity, format, arguments);
+    text_vformat(why, why_capacity, format, arguments);
     va_end(arguments);
     return error;
 }
@@ -260,26 +274,6 @@ struct text_error text_split_error(const char *text)
     return (struct text_error){at, "", ""};
 }
 
-size_t text_utf8_bytes(const uint8_t *at, size_t capacity)
-{
-    if (at[0] < 0x80) return 1;
-
-    size_t length = 2;
-    if (at[0] >= 0xe0) length = 3;
-    if (at[0] >= 0xf0) length = 4;
-    if (at[0] < 0xc2 || at[0] > 0xf4 || capacity < length) return 0;
-
-    for (size_t i = 1; i < length; i++) {
-        if ((at[i] & 0xc0) != 0x80) return 0;
-    }
-
-    if (at[0] == 0xe0 && at[1] < 0xa0) return 0; /* overlong */
-    if (at[0] == 0xed && at[1] > 0x9f) return 0; /* a surrogate */
-    if (at[0] == 0xf0 && at[1] < 0x90) return 0; /* overlong */
-    if (at[0] == 0xf4 && at[1] > 0x8f) return 0; /* above U+10FFFF */
-    return length;
-}
-
 size_t text_mark_bytes(const char *text, size_t bytes)
 {
     return bytes >= 3 && memcmp(text, "\xef\xbb\xbf", 3) == 0 ? 3 : 0;
@@ -292,34 +286,6 @@ bool text_is_utf16(const char *text, size_t bytes)
     bool has_mark = memcmp(text, "\xff\xfe", 2) == 0 || memcmp(text, "\xfe\xff", 2) == 0;
     bool has_one_zero = (text[0] == 0) != (text[1] == 0);
     return has_mark || has_one_zero;
-}
-
-bool text_is_utf8(const uint8_t *at, size_t count)
-{
-    size_t valid = 0;
-    while (valid < count) {
-        size_t size = text_utf8_bytes(at + valid, count - valid);
-        if (size == 0) return false;
-        valid += size;
-    }
-    return true;
-}
-
-size_t text_utf8_write(char *to, uint32_t code)
-{
-    if (code < 0x80) {
-        to[0] = (char)code;
-        return 1;
-    }
-
-    size_t more = 1; /* continuation bytes, with six bits each */
-    if (code >= 0x800) more = 2;
-    if (code >= 0x10000) more = 3;
-
-    static const unsigned char first[] = {0, 0xc0, 0xe0, 0xf0};
-    to[0] = (char)(first[more] | code >> (6 * more));
-    for (size_t i = 1; i <= more; i++) to[i] = (char)(0x80 | (code >> (6 * (more - i)) & 0x3f));
-    return more + 1;
 }
 
 bool text_parse_time(const char *text, uint64_t *ret_ns)
@@ -368,17 +334,21 @@ struct text_bytes text_write_time(uint64_t ns, int digits)
     return ret;
 }
 
-char *text_write_base64(char *to, const void *bytes, size_t count)
+struct text_shell_word text_shell_word(const char *word)
 {
-    static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    for (size_t i = 0; i < count; i += 3) {
-        uint8_t three[3] = {0};
-        memcpy(three, (const uint8_t *)bytes + i, count - i < 3 ? count - i : 3);
-        const uint32_t bits = (uint32_t)three[0] << 16 | (uint32_t)three[1] << 8 | three[2];
+    static const char plain[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_+,-./:=@";
+    const bool needs_quotes = word[0] == 0 || word[strspn(word, plain)] != 0;
+    struct text_shell_word ret;
+    char *to = ret.text;
 
-        /* A last group of n bytes gives n + 1 digits, followed by padding. */
-        for (size_t digit = 0; digit < 4; digit++)
-            *to++ = digit <= count - i ? digits[bits >> (18 - 6 * digit) & 63] : '=';
+    if (needs_quotes) *to++ = '\'';
+    for (size_t i = 0; word[i] != 0 && i < TEXT_SHELL_WORD_BYTES_MAX; i++) {
+        /* Nothing can be escaped inside single quotes, so end them around a quote. */
+        if (word[i] == '\'') to = stpcpy(to, "'\\'");
+        *to++ = word[i];
     }
-    return to;
+    if (needs_quotes) *to++ = '\'';
+
+    *to = 0;
+    return ret;
 }

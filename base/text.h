@@ -6,9 +6,12 @@
 #ifndef LOCKSTEP_BASE_TEXT_H
 #define LOCKSTEP_BASE_TEXT_H
 
+#include <stdarg.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+
+#include "base/encoding.h"
 
 /* Decimal digits, 0..2^64-1. ret  false: the text is anything else */
 bool text_parse_u64(const char *text, uint64_t *ret);
@@ -36,8 +39,6 @@ struct text_bytes text_write_time(uint64_t ns, int digits);
 
 /* Two hex digits for each byte, without a final 0. Returns the end of the text. */
 char *text_write_hex(char *to, const void *bytes, size_t count);
-/* The same with four digits for each three bytes, padded as in RFC 4648. */
-char *text_write_base64(char *to, const void *bytes, size_t count);
 /* Read `digits` hex digits into half as many bytes. On failure, a part of `to` may have been written. */
 bool text_parse_hex(const char *text, size_t digits, uint8_t *to);
 
@@ -52,8 +53,20 @@ bool text_is_name(const char *text);
 /* Copy `count` untrusted bytes for display: truncated to `capacity` with the final 0, and with '?' for each byte
  * that is not printable ASCII. */
 void text_printable(char *to, size_t capacity, const void *bytes, size_t count);
-/* Add to the end of a text; the result is truncated if it does not fit. */
+
+/* Like snprintf(), but a text that does not fit is truncated between two characters. */
+void text_format(char *to, size_t capacity, const char *format, ...) __attribute__((format(printf, 3, 4)));
+void text_vformat(char *to, size_t capacity, const char *format, va_list arguments)
+    __attribute__((format(printf, 3, 0)));
+/* The same at the end of a text. */
 void text_append(char *text, size_t capacity, const char *format, ...) __attribute__((format(printf, 3, 4)));
+
+/* A path or another argument for a command that the user will copy into a shell, in quotes if it needs them. */
+enum { TEXT_SHELL_WORD_BYTES_MAX = 4096 }; /* as PATH_MAX; a longer word is truncated */
+struct text_shell_word {
+    char text[4 * TEXT_SHELL_WORD_BYTES_MAX + 3];
+};
+struct text_shell_word text_shell_word(const char *word);
 
 /* Write an error message to `why`, and return `error`. */
 int text_fail(int error, char *why, size_t why_capacity, const char *format, ...) __attribute__((format(printf, 4, 5)));
@@ -67,12 +80,6 @@ struct text_error {
 };
 /* Split at the first "; " outside of double quotes and parentheses. */
 struct text_error text_split_error(const char *text);
-
-/* The size of the UTF-8 character that begins these bytes; 0 = they are not UTF-8. capacity > 0. */
-size_t text_utf8_bytes(const uint8_t *at, size_t capacity);
-bool text_is_utf8(const uint8_t *at, size_t count);
-/* Write a code point as UTF-8, and return its size: 1 to 4 bytes. */
-size_t text_utf8_write(char *to, uint32_t code);
 
 /* The size of the byte order mark that some editors put before UTF-8 text: 3, or 0 if there is none. */
 size_t text_mark_bytes(const char *text, size_t bytes);

@@ -83,7 +83,7 @@ FOLDERS = {
     "proto": ["base/"],
     "storage": ["base/", "proto/log/entry.h", "proto/log/ring_segment.h"],
     "transport": ["base/", "proto/", "raft/message.h", "storage/log/ring.h", "storage/log/log.h"],
-    "statemachine/machines": ["lockstep/"],
+    "statemachine/machines": ["lockstep/", "base/encoding.h"],
     "statemachine/map": [
         "statemachine/host_map.h",
         "base/",
@@ -139,8 +139,8 @@ FOLDERS = {
         "statemachine/runtime/background/",
     ],
     "extensions/entities/sandbox": ["lockstep/"],
-    "extensions/sql/runtime": ["lockstep/", "extensions/common/shared.h"],
-    "extensions/typescript": ["lockstep/", "extensions/common/"],
+    "extensions/sql/runtime": ["lockstep/", "base/encoding.h", "extensions/common/shared.h"],
+    "extensions/typescript": ["lockstep/", "base/encoding.h", "extensions/common/"],
     "extensions/common": [],
     "extensions/entities/shards": [
         "lockstep/",

@@ -18,41 +18,45 @@ const char *grpc_status_name(int status)
     return names[status];
 }
 
+/* HTTP/2 forbids a space at either end of a header's value. */
+static bool grpc_is_plain(struct slice text, size_t at)
+{
+    const char byte = text.data[at];
+    if (byte == ' ') return at > 0 && at < text.size - 1;
+    return byte > ' ' && byte <= '~' && byte != '%';
+}
+
 size_t grpc_percent_encode(struct slice text, char *to, size_t capacity)
 {
-    static const char hex[] = "0123456789ABCDEF";
-    size_t used = 0;
+    char *end = to;
 
-    for (size_t i = 0; i < text.size; i++) {
-        uint8_t byte = (uint8_t)text.data[i];
-        if (byte >= 0x20 && byte <= 0x7e && byte != '%') {
-            if (capacity - used < 1) break;
-            to[used++] = (char)byte;
-        } else {
-            if (capacity - used < 3) break;
-            to[used++] = '%';
-            to[used++] = hex[byte >> 4];
-            to[used++] = hex[byte & 15];
-        }
+    for (size_t at = 0; at < text.size;) {
+        bool is_valid;
+        const size_t bytes = text_utf8_measure((const uint8_t *)text.data + at, text.size - at, &is_valid);
+        const bool is_plain = grpc_is_plain(text, at);
+        if ((size_t)(to + capacity - end) < (is_plain ? 1 : TEXT_PERCENT_BYTES * bytes)) break;
+
+        if (is_plain)
+            *end++ = text.data[at];
+        else
+            for (size_t i = 0; i < bytes; i++) end = text_write_percent(end, (uint8_t)text.data[at + i]);
+        at += bytes;
     }
-    return used;
+
+    /* Truncation may have left a space at the end. */
+    while (end > to && end[-1] == ' ') end--;
+    return (size_t)(end - to);
 }
 
 size_t grpc_percent_decode(struct slice text, char *to, size_t capacity)
 {
+    const char *at = text.data;
+    const char *end = at + text.size;
     size_t used = 0;
-    for (size_t i = 0; i < text.size && used < capacity; i++) {
-        uint8_t byte;
 
-        /* An invalid escape is kept as it is, because a decoder must not fail on a status message. */
-        if (text.data[i] == '%' && text.size - i > 2 && text_parse_hex(text.data + i + 1, 2, &byte)) {
-            to[used++] = (char)byte;
-            i += 2;
-        } else {
-            to[used++] = text.data[i];
-        }
-    }
-    return used;
+    /* An invalid escape is kept as it is, because a decoder must not fail on a status message. */
+    while (at < end && used < capacity) (void)text_take_percent(&at, end, &to[used++]);
+    return at < end ? text_utf8_whole_bytes(to, used) : used;
 }
 
 /* From the largest to the smallest unit. Eight digits of hours are 11,000 years, which is more than 64 bits of ns

@@ -50,8 +50,8 @@ struct grpc_pair {
 const char *grpc_status_name(int status);
 
 /* Percent-encode a text for grpc-message: '%' and all bytes except printable ASCII. (grpc-js drops a message with a
- * raw UTF-8 byte.) A text that does not fit is truncated, but never inside an encoded byte.
- * Returns the number of bytes written, at most `capacity`. */
+ * raw UTF-8 byte.) A space at either end is encoded too. A text that does not fit is truncated between two
+ * characters. Returns the number of bytes written, at most `capacity`. */
 size_t grpc_percent_encode(struct slice text, char *to, size_t capacity);
 
 /* Decode a percent-encoded text. A '%' without two hex digits is kept. `to` may be text.data. Returns the number of

@@ -7,6 +7,7 @@
 #include <errno.h>
 #include <string.h>
 
+#include "base/encoding.h"
 #include "base/slice.h"
 #include "proto/tls/internal.h"
 
@@ -32,11 +33,10 @@ static unsigned pem_line_of(const struct pem_reader *reader, const char *at)
 /* Whether a boundary line, or the base64 of a block that has lost its boundaries, begins here. */
 static bool pem_is_stray_block(const char *text)
 {
-    static const char base64[] = "+/0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     if (strncmp(text, "--BEGIN", strlen("--BEGIN")) == 0 || strncmp(text, "--END", strlen("--END")) == 0) return true;
 
     /* "MI" encodes the start of a DER sequence. */
-    return strncmp(text, "MI", strlen("MI")) == 0 && strspn(text, base64) >= BASE64_LINE_BYTES;
+    return strncmp(text, "MI", strlen("MI")) == 0 && strspn(text, TEXT_BASE64_DIGITS) >= BASE64_LINE_BYTES;
 }
 
 /* Skip the text before `end`, which may only be a comment. */

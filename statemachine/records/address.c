@@ -41,17 +41,9 @@ bool address_decode(struct address *address, struct slice text)
     size_t bytes = 0, key_at = 0;
     bool is_sound = true;
 
-    for (const char *at = text.data, *end = at + text.size; at < end && bytes < ADDRESS_BYTES - 1; at++) {
-        char plain = *at;
-        if (plain == '%') {
-            uint8_t byte;
-            bool is_escape = end - at > 2 && text_parse_hex(at + 1, 2, &byte);
-            is_sound &= is_escape;
-            if (is_escape) {
-                plain = (char)byte;
-                at += 2;
-            }
-        }
+    for (const char *at = text.data, *end = at + text.size; at < end && bytes < ADDRESS_BYTES - 1;) {
+        char plain;
+        if (!text_take_percent(&at, end, &plain)) is_sound = false;
 
         address->text[bytes++] = plain;
         if (plain == '/' && key_at == 0) key_at = bytes;
@@ -65,13 +57,12 @@ bool address_decode(struct address *address, struct slice text)
 
 char *format_address(char *to, const struct address *address)
 {
-    static const char digits[] = "0123456789ABCDEF";
     for (const uint8_t *at = (const uint8_t *)address->text, *end = at + address->bytes; at < end; at++) {
         /* Escape '%' and every character that would end a word for scan_word(). */
         if (*at > ' ' && *at != 0x7f && *at != '%' && *at != '{')
             *to++ = (char)*at;
         else
-            to = mempcpy(to, (char[]){'%', digits[*at >> 4], digits[*at & 15]}, 3);
+            to = text_write_percent(to, *at);
     }
     return to;
 }

@@ -3,6 +3,7 @@
  *
  * The called node has validated the request's wire format. Responses are built in SQLite's heap, where running out of
  * memory rejects the call, so no append needs a check. */
+#include "base/encoding.h"
 #include "lockstep/wire.h"
 #include "extensions/sql/machine/handlers.h"
 
@@ -92,28 +93,6 @@ static int sql_statement_prepare(struct lockstep_state *state, struct lockstep_b
 
 /* --- responses --- */
 
-/* A client cannot decode a response in which a string is not UTF-8. Source: RFC 3629, section 3. */
-static bool sql_is_utf8(const uint8_t *text, size_t bytes)
-{
-    static const uint32_t least[] = {0, 0x80, 0x800, 0x10000};
-
-    for (size_t at = 0; at < bytes;) {
-        const uint8_t first = text[at++];
-        if (first < 0x80) continue;
-
-        const size_t more = 1 + (size_t)(first >= 0xe0) + (size_t)(first >= 0xf0);
-        if (first < 0xc0 || first > 0xf4 || more > bytes - at) return false;
-
-        uint32_t code = first & (0x3fu >> more);
-        for (size_t i = 0; i < more; i++) {
-            if ((text[at] & 0xc0) != 0x80) return false;
-            code = code << 6 | (text[at++] & 0x3fu);
-        }
-        if (code < least[more] || code > 0x10ffff || (code >= 0xd800 && code <= 0xdfff)) return false;
-    }
-    return true;
-}
-
 static void sql_append(sqlite3_str *to, const void *bytes, size_t count)
 {
     if (count > 0) sqlite3_str_append(to, bytes, (int)count);
@@ -159,7 +138,8 @@ static void sql_append_value(sqlite3_str *row, sqlite3_stmt *statement, int colu
         content.at = sqlite3_column_blob(statement, column);
         if (content.at != NULL) content.count = (size_t)sqlite3_column_bytes(statement, column);
 
-        const bool is_text = type == SQLITE_TEXT && sql_is_utf8(content.at, content.count);
+        /* A client cannot decode a response in which a string is not UTF-8. */
+        const bool is_text = type == SQLITE_TEXT && text_is_utf8(content.at, content.count);
         end = lockstep_wire_put_head(end, is_text ? VALUE_TEXT : VALUE_BLOB, content.count);
     }
 
@@ -173,7 +153,7 @@ static void sql_append_columns(sqlite3_str *result, sqlite3_stmt *statement)
 {
     for (int i = 0; i < sqlite3_column_count(statement); i++) {
         const char *name = sqlite3_column_name(statement, i);
-        if (name == NULL || !sql_is_utf8((const uint8_t *)name, strlen(name))) name = "?";
+        if (name == NULL || !text_is_utf8((const uint8_t *)name, strlen(name))) name = "?";
 
         sql_append_head(result, RESULT_COLUMNS, strlen(name));
         sqlite3_str_appendall(result, name);

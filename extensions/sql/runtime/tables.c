@@ -6,6 +6,7 @@
 #include <limits.h>
 #include <sys/param.h>
 
+#include "base/encoding.h"
 #include "extensions/sql/runtime/runtime.h"
 
 /* The limits of lockstep_table() and lockstep_row(). */
@@ -30,20 +31,12 @@ static struct lockstep_bytes sql_string_bytes(sqlite3_str *string)
 
 /* --- a row as JSON --- */
 
-/* Source: RFC 4648, section 4. */
 static void sql_json_append_base64(sqlite3_str *json, struct lockstep_bytes blob)
 {
-    static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
     for (size_t at = 0; at < blob.count; at += 3) {
-        const size_t count = MIN(blob.count - at, 3);
-        uint8_t group[sizeof(uint32_t)] = {0};
-        memcpy(group, (const uint8_t *)blob.at + at, count);
-
-        const uint32_t bits = sql_number_at(group, 0);
-        char text[] = "====";
-        for (size_t i = 0; i <= count; i++) text[i] = digits[bits >> (26 - 6 * i) & 63];
-        sqlite3_str_append(json, text, sizeof text - 1);
+        char digits[4];
+        text_write_base64(digits, (const uint8_t *)blob.at + at, MIN(blob.count - at, 3));
+        sqlite3_str_append(json, digits, sizeof digits);
     }
 }
 
@@ -239,21 +232,14 @@ static int sql_table_list_rows(struct lockstep_state *state, struct lockstep_pag
 
 /* --- tables --- */
 
-/* The size of the first character, or 0 if it is not UTF-8 or cannot be a part of TABLE/ID.
- * Source: RFC 3629, section 3. */
-static size_t sql_name_plain_bytes(const uint8_t *text)
+/* The size of the first character, or 0 if it is not UTF-8 or cannot be a part of TABLE/ID. */
+static size_t sql_name_plain_bytes(const char *name)
 {
-    static const uint32_t least[] = {0, 0, 0xa0, 0x800, 0x10000};
-    if (text[0] < 0x7f) return text[0] >= ' ' && strchr("/\\%", text[0]) == NULL;
-    if (text[0] < 0xc0 || text[0] > 0xf4) return 0;
+    const uint8_t *text = (const uint8_t *)name;
+    if (text[0] < ' ' || strchr("/\\%\x7f", text[0]) != NULL) return 0;
+    if (text[0] == 0xc2 && text[1] < 0xa0) return 0; /* U+0080 to U+009F are control characters */
 
-    const size_t bytes = 2 + (size_t)(text[0] >= 0xe0) + (size_t)(text[0] >= 0xf0);
-    uint32_t code = text[0] & (0x7fu >> bytes);
-    for (size_t i = 1; i < bytes; i++) {
-        if ((text[i] & 0xc0) != 0x80) return 0;
-        code = code << 6 | (text[i] & 0x3fu);
-    }
-    return code >= least[bytes] && code <= 0x10ffff && (code < 0xd800 || code > 0xdfff) ? bytes : 0;
+    return text_utf8_bytes(text, strnlen(name, TEXT_UTF8_BYTES_MAX));
 }
 
 /* SQLite allows any name. Odd bytes are escaped as in a URL, and so is a leading dot, which would make TABLE/ID look
@@ -265,7 +251,7 @@ static const char *sql_name_show(const char *name)
 
     for (const char *at = name; *at != 0;) {
         const bool is_leading_dot = at == name && *at == '.';
-        const size_t bytes = is_leading_dot ? 0 : sql_name_plain_bytes((const uint8_t *)at);
+        const size_t bytes = is_leading_dot ? 0 : sql_name_plain_bytes(at);
         if (bytes > 0)
             sqlite3_str_append(shown, at, (int)bytes);
         else

@@ -4,6 +4,7 @@
 #include <math.h>
 #include <sys/param.h>
 
+#include "base/encoding.h"
 #include "extensions/typescript/runtime/codec.h"
 #include "extensions/typescript/runtime/engine.h"
 
@@ -334,30 +335,6 @@ static JSValue host_encode(JSContext *js, JSValueConst self, int count, JSValueC
     return buffer;
 }
 
-/* The length of the UTF-8 sequence at `bytes`, or of the part of an invalid sequence that one U+FFFD replaces.
- * Source: WHATWG Encoding Standard, "UTF-8 decoder". */
-static size_t host_measure_utf8(const uint8_t *bytes, size_t count, bool *ret_is_valid)
-{
-    const uint8_t lead = bytes[0];
-    *ret_is_valid = lead < 0x80;
-    if (lead < 0xc2 || lead > 0xf4) return 1;
-
-    /* The second byte rules out overlong forms, surrogates, and code points above U+10FFFF. */
-    uint8_t min = 0x80, max = 0xbf;
-    if (lead == 0xe0) min = 0xa0;
-    if (lead == 0xf0) min = 0x90;
-    if (lead == 0xed) max = 0x9f;
-    if (lead == 0xf4) max = 0x8f;
-    if (count < 2 || bytes[1] < min || bytes[1] > max) return 1;
-
-    const size_t wanted = 2u + (lead >= 0xe0) + (lead >= 0xf0);
-    size_t length = 2;
-    while (length < MIN(wanted, count) && (bytes[length] & 0xc0) == 0x80) length++;
-
-    *ret_is_valid = length == wanted;
-    return length;
-}
-
 /* The text of a Uint8Array. Invalid UTF-8 is replaced, or throws if the second argument is true. */
 static JSValue host_decode(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
 {
@@ -370,8 +347,9 @@ static JSValue host_decode(JSContext *js, JSValueConst self, int count, JSValueC
     char *text = js_malloc(js, replacement.count * byte_count + 1);
     bool is_valid, are_all_valid = true;
     for (size_t at = 0; at < byte_count;) {
-        const struct lockstep_bytes sequence = {bytes + at, host_measure_utf8(bytes + at, byte_count - at, &is_valid)};
+        const struct lockstep_bytes sequence = {bytes + at, text_utf8_measure(bytes + at, byte_count - at, &is_valid)};
         const struct lockstep_bytes output = is_valid ? sequence : replacement;
+        if (sequence.count > 2) engine_charge(sequence.count - 2); /* the loop in encoding.h is not counted */
 
         memcpy(text + text_bytes, output.at, output.count);
         text_bytes += output.count;

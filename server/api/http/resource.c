@@ -23,14 +23,10 @@
 static bool resource_decode_bytes(struct slice word, bool is_parameter, char *to, size_t capacity, size_t *ret_bytes)
 {
     size_t used = 0;
-    for (size_t i = 0; i < word.size; i++) {
-        uint8_t byte = is_parameter && word.data[i] == '+' ? ' ' : (uint8_t)word.data[i];
-        if (byte == '%') {
-            if (word.size - i < 3 || !text_parse_hex(word.data + i + 1, 2, &byte)) return false;
-            i += 2;
-        }
-        if (used + 1 == capacity) return false;
-        to[used++] = (char)byte;
+    for (const char *at = word.data, *end = at + word.size; at < end; used++) {
+        const bool is_space = is_parameter && *at == '+';
+        if (used + 1 == capacity || !text_take_percent(&at, end, &to[used])) return false;
+        if (is_space) to[used] = ' ';
     }
 
     to[used] = 0;
@@ -84,27 +80,6 @@ static bool resource_put_parameters(struct pb_builder *builder, struct slice par
     return rc == 0;
 }
 
-/* Decode base64 in place. Returns false if it is malformed. */
-static bool resource_decode_base64(char *text, size_t *bytes)
-{
-    static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    const size_t digit_count = strspn(text, digits);
-    const size_t padding = strspn(text + digit_count, "=");
-    if (digit_count + padding != *bytes || *bytes % 4 != 0 || padding > 2) return false;
-
-    unsigned bits = 0, bit_count = 0;
-    *bytes = 0;
-    for (size_t i = 0; i < digit_count; i++) {
-        bits = bits << 6 | (unsigned)(strchr(digits, text[i]) - digits);
-        bit_count += 6;
-        if (bit_count < 8) continue;
-
-        bit_count -= 8;
-        text[(*bytes)++] = (char)(bits >> bit_count);
-    }
-    return true;
-}
-
 /* Turn all query parameters into request fields. Their values are keys and ids, which may have any bytes. The longest
  * key fits into a request's head only as base64, in which a '+' needs no escape. */
 static bool resource_put_binary_parameters(struct pb_builder *builder, struct slice parameters)
@@ -119,7 +94,7 @@ static bool resource_put_binary_parameters(struct pb_builder *builder, struct sl
         size_t bytes;
         if (!resource_decode_bytes(encoded, !is_base64, value, sizeof value, &bytes))
             return reason_format(builder->why, "`%.*s` has a wrong escape; write a %% as %%25", SLICE_SHOWN(name));
-        if (is_base64 && !resource_decode_base64(value, &bytes))
+        if (is_base64 && !text_parse_base64(value, &bytes))
             return reason_format(builder->why, "`after_base64` is not valid base64");
 
         if (!pb_builder_put(builder, is_base64 ? slice_of("after") : name, (struct slice){value, bytes})) return false;

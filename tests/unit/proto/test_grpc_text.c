@@ -11,7 +11,7 @@ TEST(a_status_message_is_percent_encoded)
 {
     char to[64];
     size_t n = grpc_percent_encode(slice_of("100% f\xc3\xbcr\n\x7f~ "), to, sizeof to);
-    const char *expected = "100%25 f%C3%BCr%0A%7F~ ";
+    const char *expected = "100%25 f%C3%BCr%0A%7F~%20";
     ck_assert_uint_eq(n, strlen(expected));
     ck_assert_mem_eq(to, expected, n);
     n = grpc_percent_decode((struct slice){to, n}, to, sizeof to);
@@ -25,6 +25,29 @@ TEST(an_encoded_message_is_never_truncated_inside_an_escape)
     ck_assert_uint_eq(grpc_percent_encode(slice_of("ab\xff\xff"), to, 7), 5);
     ck_assert_uint_eq(grpc_percent_encode(slice_of("ab\xff\xff"), to, 8), 8);
     ck_assert_uint_eq(grpc_percent_encode(slice_of("abc"), to, 0), 0);
+}
+
+static const char *encoded(const char *text, size_t capacity)
+{
+    static char to[32];
+    to[grpc_percent_encode(slice_of(text), to, capacity)] = 0;
+    return to;
+}
+
+TEST(a_message_is_truncated_between_characters)
+{
+    ck_assert_str_eq(encoded("残高", 17), "%E6%AE%8B");
+    ck_assert_str_eq(encoded("残高", 18), "%E6%AE%8B%E9%AB%98");
+
+    char to[5];
+    ck_assert_uint_eq(grpc_percent_decode(slice_of("%E6%AE%8B%E9%AB%98"), to, sizeof to), 3);
+}
+
+TEST(an_encoded_message_never_begins_or_ends_with_a_space)
+{
+    ck_assert_str_eq(encoded(" a b ", 30), "%20a b%20");
+    ck_assert_str_eq(encoded("a  bc", 3), "a");
+    ck_assert_str_eq(encoded("a  ", 4), "a");
 }
 
 TEST(a_percent_sign_without_digits_stands_for_itself)
