@@ -680,6 +680,11 @@ static void server_configure(void *codec, nghttp2_session_callbacks *callbacks, 
     nghttp2_option_set_stream_reset_rate_limit(option, 4 * (uint64_t)conn->limits.calls_max, conn->limits.calls_max);
 }
 
+static size_t server_protocol_bytes_max(const struct grpc_conn_limits *limits)
+{
+    return GRPC_CONN_BYTES + (size_t)limits->calls_max * GRPC_CALL_BYTES;
+}
+
 int grpc_conn_open(struct pool *pool, const struct grpc_conn_limits *limits, const struct grpc_conn_ops *ops,
                    void *owner, struct grpc_conn **ret)
 {
@@ -688,14 +693,13 @@ int grpc_conn_open(struct pool *pool, const struct grpc_conn_limits *limits, con
 
     struct grpc_conn *conn = malloc(sizeof *conn);
     if (conn == NULL) return LOCKSTEP_ENOMEM;
-    *conn = (struct grpc_conn){
-        .limits = *limits,
-        .ops = *ops,
-        .owner = owner,
-        .headers_bytes_left = HEADERS_AHEAD_BYTES_MAX,
-        .incoming = {.payload_bytes_left = NGHTTP2_CLIENT_MAGIC_LEN},
-        .session.protocol = {.pool = pool, .bytes_max = GRPC_CONN_BYTES + (size_t)limits->calls_max * GRPC_CALL_BYTES},
-        .session.messages = {.pool = pool, .bytes_max = limits->messages_bytes_max}};
+    *conn = (struct grpc_conn){.limits = *limits,
+                               .ops = *ops,
+                               .owner = owner,
+                               .headers_bytes_left = HEADERS_AHEAD_BYTES_MAX,
+                               .incoming = {.payload_bytes_left = NGHTTP2_CLIENT_MAGIC_LEN},
+                               .session.protocol = {.pool = pool, .bytes_max = server_protocol_bytes_max(limits)},
+                               .session.messages = {.pool = pool, .bytes_max = limits->messages_bytes_max}};
     TAILQ_INIT(&conn->ready);
 
     const nghttp2_settings_entry settings[] = {
@@ -873,6 +877,19 @@ void grpc_conn_visit(struct grpc_conn *conn, void (*visit)(void *context, struct
     /* No call is freed in this loop. */
     for (struct grpc_call *call = LIST_FIRST(&conn->calls); call != NULL; call = LIST_NEXT(call, link))
         if (call->opened) visit(context, call);
+}
+
+void grpc_conn_allow_calls(struct grpc_conn *conn, uint32_t calls)
+{
+    if (calls <= conn->limits.calls_max) return;
+
+    /* Double the limit, so that few SETTINGS frames are needed. */
+    conn->limits.calls_max = MAX(calls, 2 * conn->limits.calls_max);
+    conn->session.protocol.bytes_max = server_protocol_bytes_max(&conn->limits);
+
+    const nghttp2_settings_entry setting = {NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, conn->limits.calls_max};
+    grpc_session_submitted(&conn->session,
+                           nghttp2_submit_settings(conn->session.http2, NGHTTP2_FLAG_NONE, &setting, 1));
 }
 
 void grpc_conn_announce_end(struct grpc_conn *conn)

@@ -86,6 +86,9 @@ void grpc_conn_tick(struct grpc_conn *conn);
 /* Call `visit` for each open call. `visit` may finish the call. */
 void grpc_conn_visit(struct grpc_conn *conn, void (*visit)(void *context, struct grpc_call *call), void *context);
 
+/* Let the client open at least this many calls at a time. The limit never falls. */
+void grpc_conn_allow_calls(struct grpc_conn *conn, uint32_t calls);
+
 /* Ask the client to use another connection, by a GOAWAY that rejects no calls (RFC 9113, 6.8). */
 void grpc_conn_announce_end(struct grpc_conn *conn);
 

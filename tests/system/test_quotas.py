@@ -96,6 +96,22 @@ class Quotas(Case):
             client.propose(b"put a b", session=session, seq=seq)
             client.query(b"get a")
 
+    def test_streams_on_one_connection_are_limited_by_the_quota_and_hold_up_no_call(self):
+        quota = 1311  # more than a new connection has space for
+        cluster = self.cluster(nodes=1, sections={"limits": {"client_quota": 8}})
+        client = self.connect(cluster.start().settled(), None)
+
+        def watch():
+            return client.lockstep.Watch(pb.WatchRequest(prefix=b"nothing"), timeout=settings.timeout(60))
+
+        watches = [watch() for _ in range(quota)]
+        for stream in watches:
+            self.addCleanup(stream.cancel)
+            next(stream)
+
+        self.assertIn(f"has reached its quota of {quota} streams and watchers", refusal(lambda: next(watch())))
+        client.propose(b"put a b")
+
     def test_the_log_names_the_client_of_each_command(self):
         cluster = self.cluster(nodes=2, tls=True)
         billing = cluster.grant("billing", ["write"])

@@ -225,8 +225,7 @@ static bool method_call_begin_to_wait(struct call *call)
     connection_touch(connection); /* a client of HTTP/1.1 may have closed its side already */
 
     /* A waiting call is long-lived, and so counts as a stream. method_call_end() undoes this, even on failure. */
-    connection->quota->used[QUOTA_STREAMS]++;
-    if (connection->quota->used[QUOTA_STREAMS] <= quota_limit(connection->api, QUOTA_STREAMS)) return true;
+    if (connection_count_stream(connection)) return true;
     method_call_give_up(call, GRPC_UNAVAILABLE, quota_refusal(connection, QUOTA_STREAMS).text);
     return false;
 }

@@ -48,15 +48,9 @@ static enum id_match request_match_id(const struct api *api, const struct grpc_r
 /* Charge a new call to the client's quota. Returns false if the quota is exceeded, and the call has ended. */
 static bool call_admit(struct call *call)
 {
-    struct quota *quota = call->connection->quota;
-
-    /* Count the stream before the check, because ending the call decrements the counter. */
-    if (!call->unary) {
-        quota->used[QUOTA_STREAMS]++;
-        if (quota->used[QUOTA_STREAMS] > quota_limit(call->connection->api, QUOTA_STREAMS)) {
-            call_fail_quota(call, QUOTA_STREAMS);
-            return false;
-        }
+    if (!call->unary && !connection_count_stream(call->connection)) {
+        call_fail_quota(call, QUOTA_STREAMS);
+        return false;
     }
 
     if (!connection_has_memory(call->connection, 0)) {

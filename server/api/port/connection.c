@@ -700,6 +700,19 @@ bool connection_admit(struct connection *connection, const char *name)
     return idle != NULL;
 }
 
+bool connection_count_stream(struct connection *connection)
+{
+    const uint64_t streams = ++connection->quota->used[QUOTA_STREAMS];
+    if (streams > quota_limit(connection->api, QUOTA_STREAMS)) return false;
+    if (connection->grpc == NULL) return true;
+
+    /* gRPC silently queues the calls for which a connection has no space, and streams may never end. So the connection
+     * grows with its streams, and the limit that a client meets is its quota, which rejects with a reason. */
+    const uint32_t own_streams_max = (uint32_t)MIN(streams, grpc_conn_call_count(connection->grpc));
+    grpc_conn_allow_calls(connection->grpc, own_streams_max + API_CALLS_MAX / 2);
+    return true;
+}
+
 /* ---- time ---- */
 
 /* Whether the client has left output unread for longer than stall_ns_max. */

@@ -18,6 +18,10 @@ bool connection_admit(struct connection *connection, const char *name);
 /* Close an idle or unidentified connection to make way for another. */
 void connection_evict(struct connection *connection);
 
+/* Count a long-lived call against the client's quota. Returns false if that exceeds the quota. In both cases, the
+ * caller decrements the count when the call ends. */
+bool connection_count_stream(struct connection *connection);
+
 /* The node has finished a request of this connection. Frees a closed connection after its last request. */
 void connection_answered(struct connection *connection);
 
