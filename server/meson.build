@@ -40,6 +40,7 @@ lib_server = static_library(
   'relay_process.c',
   'server.c',
   'crash_loop.c',
+  'shutdown.c',
   'system.c',
   'threads.c',
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',

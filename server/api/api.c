@@ -18,6 +18,7 @@
 
 enum {
     SCAN_MS = 1000,
+    PROBE_INTERVAL_MS_MAX = 3000,     /* a stop cannot wait for a load balancer that checks more rarely */
     JSON_WAIT_MS_MAX = 2000,          /* a longer wait for the transcoder is a problem */
     JSON_LARGE_WAIT_MS_MAX = 20000,   /* the same for large messages, which may take seconds each */
     RELEASE_BYTES_PER_TICK = 4 << 20, /* limits the pause of the loop */
@@ -312,6 +313,42 @@ void api_flush(struct api *api)
         uv_idle_stop(&api->busy);
 }
 
+bool api_is_probed(const struct api *api)
+{
+    return api->probed_ns != 0 && api_now_ns(api) - api->probed_ns < (uint64_t)PROBE_INTERVAL_MS_MAX * API_MS;
+}
+
+void api_leaving_set(struct api *api, bool is_leaving)
+{
+    api->is_leaving = is_leaving;
+    api->changed = true; /* tell the health watchers */
+}
+
+static void api_port_close(struct port *port)
+{
+    uv_handle_t *listener = (uv_handle_t *)&port->listener;
+    port->offered = false;
+    if (!uv_is_closing(listener)) uv_close(listener, on_api_handle_closed);
+}
+
+void api_announce_stop(struct api *api)
+{
+    /* Close the port first. A proxy that connects again is then refused before it has sent a request, and can safely
+     * try another node. */
+    api_port_close(&api->ports[PORT_CLIENT]);
+
+    for (struct connection *c = LIST_FIRST(&api->connections); c != NULL; c = LIST_NEXT(c, link)) {
+        if (c->grpc == NULL) continue;
+        grpc_conn_announce_end(c->grpc);
+        connection_touch(c);
+    }
+}
+
+bool api_has_connections(const struct api *api)
+{
+    return !LIST_EMPTY(&api->connections);
+}
+
 static void api_stop_call(struct call *call, void *unused)
 {
     (void)unused;
@@ -323,10 +360,8 @@ void api_stop(struct api *api)
     if (api->stopping) return;
     api->stopping = true;
     api->watchers.epoch++; /* makes every watcher due for a visit, which ends the watch */
-    api->changed = true;   /* tell watchers that this node stops serving */
-
-    for (struct port *port = api->ports; port < api->ports + PORTS; port++)
-        uv_close((uv_handle_t *)&port->listener, on_api_handle_closed);
+    api_leaving_set(api, true);
+    for (struct port *port = api->ports; port < api->ports + PORTS; port++) api_port_close(port);
 
     /* Monitor connections are unauthenticated, and must not be able to delay the shutdown. */
     while (!TAILQ_EMPTY(&api->monitors)) api_connection_close(TAILQ_FIRST(&api->monitors));

@@ -96,6 +96,20 @@ uint32_t api_connection_count(const struct api *api);
 /* Record a failed handshake on the peer port in refusals.log. */
 void api_audit_peer(struct api *api, const char *host, const char *why);
 
+/* Whether /readyz or a gRPC health check has found this node ready in the last few seconds, so that a load balancer
+ * may be sending it calls. */
+bool api_is_probed(const struct api *api);
+
+/* While the node is leaving, it reports that it is not ready and keeps no HTTP/1.1 connection alive, but serves as
+ * usual. */
+void api_leaving_set(struct api *api, bool is_leaving);
+
+/* Close the client port, and ask gRPC clients to leave, by a GOAWAY that rejects no calls. */
+void api_announce_stop(struct api *api);
+
+/* Whether any connection is open, on any port. */
+bool api_has_connections(const struct api *api);
+
 /* Start draining: reject new connections and commands (UNAVAILABLE), send GOAWAY, let running calls finish. */
 void api_stop(struct api *api);
 

@@ -119,7 +119,7 @@ bool http_call_write(struct http_call *http_call, int status, const char *conten
         if (http_call_streams(http_call) && status == 200)
             body_bytes = http_call->form == JSON_CHUNKS ? HTTP1_CHUNKED : HTTP1_UNTIL_CLOSE;
 
-        http_call->keep_alive &= body_bytes != HTTP1_UNTIL_CLOSE && !connection->api->stopping;
+        http_call->keep_alive &= body_bytes != HTTP1_UNTIL_CLOSE && !connection->api->is_leaving;
         snprintf(headers, sizeof headers, HTTP_PRIVATE_HEADERS "%s", http_call->headers);
 
         const struct slice cluster_id = api_cluster_label(connection->api)->value;

@@ -49,9 +49,10 @@ static int http_readyz(struct connection *connection, const struct http1_request
     struct api *api = connection->api;
     (void)request;
     node_status_read(api->node, &api->status);
-    bool ready = api->status.ready && !api->stopping;
+    bool ready = api->status.ready && !api->is_leaving;
     const char *why = api->status.not_ready != NULL ? api->status.not_ready : "not ready";
-    if (api->stopping) why = "stopping";
+    if (api->is_leaving) why = "stopping";
+    if (ready) api->probed_ns = api_now_ns(api);
 
     buffer_print(body, "%s\n", ready ? "ok" : why);
     return ready ? 200 : 503;

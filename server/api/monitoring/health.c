@@ -14,7 +14,11 @@
 enum health_service { HEALTH_PROCESS, HEALTH_LOCKSTEP, HEALTH_LEADER, HEALTH_UNKNOWN };
 enum serving { SERVING = 1, NOT_SERVING = 2, SERVICE_UNKNOWN = 3 };
 
+/* gRPC opens a new watch as soon as one ends, so a watch must last for a while. */
+enum { HEALTH_WATCH_MS_MIN = 1000 };
+
 struct health_watch {
+    uint64_t opened_ns;
     char service[LOCKSTEP_METHOD_PATH_BYTES_MAX];
     size_t service_bytes;
     enum serving status; /* the last status sent; 0: none */
@@ -50,7 +54,7 @@ static bool health_request_read(struct call *call, const uint8_t *bytes, size_t 
 static enum serving health_status_of(struct api *api, enum health_service service)
 {
     if (service == HEALTH_UNKNOWN) return SERVICE_UNKNOWN;
-    if (api->stopping) return NOT_SERVING;
+    if (api->is_leaving) return NOT_SERVING;
     if (service == HEALTH_PROCESS) return SERVING;
 
     node_status_read(api->node, &api->status);
@@ -73,6 +77,8 @@ static void health_check_message(struct call *call, const uint8_t *bytes, size_t
     if (!health_request_read(call, bytes, n, &name)) return;
 
     enum serving status = health_status_of(api, health_service_of(api, name));
+    if (status == SERVING) api->probed_ns = api_now_ns(api);
+
     if (status == SERVICE_UNKNOWN)
         call_finish(call, GRPC_NOT_FOUND,
                     "no such service; known are \"\", lockstep.v1.Lockstep, lockstep.leader, and the services of a "
@@ -106,10 +112,27 @@ static void health_watch_message(struct call *call, const uint8_t *bytes, size_t
     }
     if (!health_request_read(call, bytes, n, &name)) return;
 
+    call->health_watch->opened_ns = api_now_ns(api);
     call->health_watch->service_bytes = name.size;
     memcpy(call->health_watch->service, name.data, name.size);
     call_enqueue(call, &api->watches);
     health_watch_writable(call);
+}
+
+/* A channel sends nothing while its watch says NOT_SERVING. Behind a proxy, that watch stays with one node although
+ * others could serve. Ending it makes the channel ask again, and the proxy choose again. */
+static void health_watches_release(struct api *api)
+{
+    for (struct call *next, *call = TAILQ_FIRST(&api->watches); call != NULL; call = next) {
+        const struct health_watch *watch = call->health_watch;
+        next = TAILQ_NEXT(call, queue_link);
+
+        /* The oldest watch comes first. */
+        if (api_now_ns(api) - watch->opened_ns < (uint64_t)HEALTH_WATCH_MS_MIN * API_MS) return;
+        const struct slice name = {watch->service, watch->service_bytes};
+        if (health_service_of(api, name) == HEALTH_LOCKSTEP)
+            call_finish(call, GRPC_UNAVAILABLE, "this node is not serving; watch again");
+    }
 }
 
 void health_notify_watchers(struct api *api)
@@ -130,6 +153,7 @@ void health_notify_watchers(struct api *api)
     /* This runs on every tick, so visit the watchers only after a change. */
     for (struct call *call = TAILQ_FIRST(&api->watches); changed && call != NULL; call = TAILQ_NEXT(call, queue_link))
         health_watch_writable(call);
+    if (api->health[HEALTH_LOCKSTEP] == NOT_SERVING) health_watches_release(api);
 }
 
 const struct method method_health_check = {.message = health_check_message};

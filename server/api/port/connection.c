@@ -174,8 +174,11 @@ static bool grpc_begin(struct connection *connection)
     if (grpc_conn_open(connection->budget.pool, &limits, api->owner->grpc, connection, &connection->grpc) != 0)
         return false;
 
-    /* A connection that gets this far during shutdown has missed the GOAWAY that api_stop() sent. */
-    if (api->stopping) grpc_conn_drain(connection->grpc);
+    /* A connection that gets this far during shutdown has missed the GOAWAY that the others got. */
+    if (api->stopping)
+        grpc_conn_drain(connection->grpc);
+    else if (uv_is_closing((const uv_handle_t *)&api->ports[PORT_CLIENT].listener))
+        grpc_conn_announce_end(connection->grpc);
     connection_touch(connection);
     return true;
 }

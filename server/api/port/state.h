@@ -34,7 +34,7 @@ enum {
     /* Size of the timing wheel for deadlines. A deadline within this many ticks is visited only when due. */
     API_TICKS_AHEAD_MAX = 16384,
     API_WATCHERS_MAX = 16384,
-    API_CALLS_MAX = 1024,               /* open calls per connection */
+    API_CALLS_MAX = 1024,               /* open calls per connection; see connection_count_stream() */
     API_CALL_WINDOW_BYTES = 1 << 20,    /* request bytes of a call that wait to be proposed */
     API_CALL_SEND_BYTES_MAX = 1 << 20,  /* replies of a call that wait to be sent; a single reply always fits */
     API_CONN_SEND_BYTES_MAX = 16 << 20, /* the same, for all calls of a connection together */
@@ -201,6 +201,7 @@ struct api {
 
     /* Open libuv handles of the API server and its connections; closing the last handle frees the API server. */
     unsigned handles;
+    bool is_leaving;   /* see api_leaving_set() */
     bool stopping;     /* api_stop() was called: running calls may finish */
     bool closing;      /* api_close() was called: the node must not be called any more */
     uv_idle_t busy;    /* active while work is left for the next iteration, so that the loop does not sleep */
@@ -249,6 +250,7 @@ struct api {
         char text[16];
     } cluster;
 
+    uint64_t probed_ns;       /* when a readiness check last succeeded; 0: never */
     uint64_t scanned_ns;      /* when the once-per-second tasks last ran */
     size_t heap_peak_bytes;   /* see api_memory_return() */
     uint64_t history_base;    /* see view_history(); 0: not chosen yet */

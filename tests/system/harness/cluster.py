@@ -94,9 +94,10 @@ class Node:
         self.popen = None
 
     def terminate(self, seconds=15):
-        """SIGTERM. Returns the exit code."""
+        """Stop the node gracefully, and return the exit code. After SIGTERM, the node would take the harness's
+        readiness checks for those of a load balancer, and wait."""
         assert self.running(), f"{self.name} ended by itself with {self.popen and self.popen.poll()}\n{self.tail()}"
-        self.popen.send_signal(signal.SIGTERM)
+        self.popen.send_signal(signal.SIGTERM if "--keep-quorum" in self.popen.args else signal.SIGINT)
         return self.wait_exit(seconds)
 
     def wait_exit(self, seconds=15):
@@ -543,11 +544,11 @@ class Cluster:
     # ---- ending ----
 
     def stop(self):
-        """Send SIGTERM to each node in turn. Every exit code must be 0."""
+        """Stop each node in turn. Every exit code must be 0."""
         for node in self.nodes:
             if node.running():
                 code = node.terminate()
-                assert code == 0, f"{node.name} answered SIGTERM with exit {code}\n{node.tail()}"
+                assert code == 0, f"{node.name} stopped with exit {code}\n{node.tail()}"
 
     def close(self):
         """Kill all nodes. Raises if a node or a machine failed unexpectedly, or printed a sanitizer or assertion

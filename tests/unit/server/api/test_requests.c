@@ -596,6 +596,52 @@ TEST(a_health_watcher_is_told_every_change_once)
     rig_close(&rig);
 }
 
+TEST(a_health_watch_ends_while_the_node_is_not_serving_so_that_a_proxy_chooses_again)
+{
+    set_up();
+    rig_call(client, 0, "/grpc.health.v1.Health/Watch", "\x0a\x14lockstep.v1.Lockstep", 22, false);
+    rig_call(client, 1, "/grpc.health.v1.Health/Watch", "\x0a\x0flockstep.leader", 17, false);
+    rig_wait(&rig, 1100);
+    ck_assert_uint_eq(seen(0)->ends, 0);
+
+    rig_call(client, 2, "/grpc.health.v1.Health/Watch", "\x0a\x14lockstep.v1.Lockstep", 22, false);
+    api_leaving_set(rig.api, true);
+    rig_settle(&rig);
+    ck_assert(seen(0)->last[1] == 2 && seen(0)->status == GRPC_UNAVAILABLE);
+    ck_assert(seen(2)->last[1] == 2 && seen(2)->ends == 0); /* or the client would ask in a tight loop */
+
+    rig_wait(&rig, 1100);
+    ck_assert_uint_eq(seen(2)->ends, 1);
+    ck_assert_uint_eq(seen(1)->ends, 0);
+    rig_close(&rig);
+}
+
+TEST(a_leaving_node_is_unready_but_serves_its_calls)
+{
+    enum { SERVING = 1, NOT_SERVING = 2 };
+    set_up();
+    ck_assert(!api_is_probed(rig.api));
+    ck_assert_int_eq(health("lockstep.v1.Lockstep"), SERVING);
+    ck_assert(api_is_probed(rig.api));
+
+    api_leaving_set(rig.api, true);
+    ck_assert_int_eq(health("lockstep.v1.Lockstep"), NOT_SERVING);
+    ck_assert_uint_eq(client->drains, 0);
+
+    /* The client sends this call before it has seen the GOAWAY. */
+    api_announce_stop(rig.api);
+    propose(0, "x");
+    rig_settle(&rig);
+    ck_assert_uint_eq(client->drains, 1);
+    fake_answer(&rig.node, 1, 0);
+    rig_settle(&rig);
+    ck_assert(seen(0)->ends == 1 && seen(0)->status == GRPC_OK);
+
+    rig_wait(&rig, 3100);
+    ck_assert(!api_is_probed(rig.api));
+    rig_close(&rig);
+}
+
 static bool last_has(unsigned index, const char *text)
 {
     return memmem(seen(index)->last, seen(index)->last_bytes, text, strlen(text)) != NULL;
