@@ -151,10 +151,14 @@ static int cart_total(struct lockstep_turn *turn, void *record, const void *mess
  * ticket, which passes it back. */
 static int cart_reserve(struct lockstep_turn *turn, void *record, const void *message)
 {
+    const struct cart *cart = record;
     const struct reserve *reserve = message;
-    (void)record;
-
     if (reserve->seat[0] == 0) return lockstep_refuse(turn, NO_SUCH_SEAT, "there is no such seat");
+
+    /* A visitor who asks twice has the seat already, and gets the same answer. */
+    for (uint32_t i = 0; i < cart->items.count; i++)
+        if (strcmp(cart->items.items[i].seat, reserve->seat) == 0) return cart_total(turn, record, NULL);
+
     LOCKSTEP_TELL(turn, "ticket", reserve->seat, hold, .reply = lockstep_defer(turn, LOCKSTEP_SECONDS(30)));
     return 0;
 }

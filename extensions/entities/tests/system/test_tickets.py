@@ -97,7 +97,7 @@ class Tickets(Case):
                     return error.code, json.load(error)
 
     def buy(self, seats):
-        for seat in seats:
+        for seat in (*seats, seats[0]):  # asking again for one's own seat is no error
             self.assertEqual(self.post(f"{seats[0]}/reserve", json.dumps({"seat": seat}))[0], 200)
         self.assertEqual(self.post(f"{seats[0]}/pay", '{"card":"4242424242424242"}')[0], 200)
 
@@ -145,7 +145,7 @@ class Tickets(Case):
         os.kill(pid, signal.SIGSTOP)
         for visitor in ("ada", "bob"):
             self.be(visitor)
-            self.browser.do("click", f"#{LAST}")
+            self.browser.do("doubleClick", f"#{LAST}")
         os.kill(pid, signal.SIGKILL)
         self.printed(f"({leader}) is dead")
         told = {}
@@ -164,7 +164,7 @@ class Tickets(Case):
         ):
             self.see("#cart:enabled #pay", "Pay €64.00")
             self.browser.do("fill", "#card", card)
-            self.browser.do("click", "#pay")
+            self.browser.do("doubleClick", "#pay")
             self.see("#note", note)
         self.see("#tickets", rf"^{LAST} printed with token \d+$", "paid")
 

@@ -19,6 +19,14 @@ test('a meeting may begin when another ends', () => {
   for (const hour of ['09', '10', '08']) rooms.command('book', { ...meeting, from: `2030-01-07T${hour}:00Z` });
 });
 
+test('a meeting can be booked until it ends', () => {
+  const rooms = new Simulation(machine);
+  rooms.advance(new Date('2030-01-07T10:00Z'));
+
+  assert.throws(() => rooms.command('book', meeting), /in the past/);
+  rooms.command('book', { ...meeting, minutes: 61 });
+});
+
 test('a weekly meeting keeps its local time when daylight saving time begins', () => {
   const rooms = new Simulation(machine);
   const series = rooms.command('book', {

@@ -40,8 +40,9 @@ function addWeeks(time: Date, weeks: number, zone: string | undefined): Date {
 }
 
 export const book = command(Series, ({ room, user, from: first, minutes, weeks, zone }) => {
-  const series: Booking[] = [];
+  if (first.getTime() + minutes * MINUTE <= Date.now()) refuse('this time is in the past');
 
+  const series: Booking[] = [];
   for (let week = 0; week < weeks; week++) {
     const from = addWeeks(first, week, zone);
     const to = new Date(from.getTime() + minutes * MINUTE);
@@ -66,7 +67,10 @@ export const cancel = command(z.object({ id: z.int(), user: Name }), ({ id, user
   remind.cancel(id);
 });
 
-export const upcoming = query(() => bookings.list({ orderBy: 'to', from: new Date(), limit: 500 }));
+// One page of the bookings that have not ended. For the next page, pass the last booking, until a page is empty.
+export const upcoming = query(z.object({ id: z.int(), to: z.date() }).optional(), (last) =>
+  bookings.list({ orderBy: 'to', from: new Date(), after: last as Booking | undefined, limit: 500 }),
+);
 
 export const remind = timer((id: number) => {
   const { user, room, from } = bookings.get(id)!;

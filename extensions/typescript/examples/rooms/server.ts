@@ -26,6 +26,15 @@ async function runCommand(request: IncomingMessage, name: 'book' | 'cancel') {
   return rooms.command(name, argument, { idempotencyKey: request.headers['idempotency-key']?.toString() });
 }
 
+async function readUpcoming() {
+  const all: Rooms.Booking[] = [];
+  for (;;) {
+    const next = await rooms.query('upcoming', all.at(-1));
+    if (next.length === 0) return all;
+    all.push(...next);
+  }
+}
+
 // Server-sent events: the bookings as they are now, and then each change.
 async function sendEvents(response: ServerResponse) {
   const disconnected = new AbortController();
@@ -38,7 +47,7 @@ async function sendEvents(response: ServerResponse) {
 
   // Open the watch before the query, so that no change is missed in between.
   const changes = await rooms.watch('bookings', { signal: disconnected.signal });
-  await send('all', await rooms.query('upcoming'));
+  await send('all', await readUpcoming());
   for await (const change of changes) await send('change', change);
 }
 

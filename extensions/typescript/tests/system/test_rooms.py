@@ -27,7 +27,6 @@ from harness.waiting import until
 
 SCREENSHOTS = settings.BUILD / "screenshots"
 KILLS = settings.by_length(1, 2, 10)
-LONG_AGO = datetime.datetime(2020, 1, 6)  # reminders of these bookings are due at once, and the page does not show them
 
 
 class Rooms(Case):
@@ -111,8 +110,11 @@ class Rooms(Case):
             browser.do("click", "#book")
 
         browser.do("open", self.url)
-        browser.do("click", "#book")
+        browser.do("doubleClick", "#book")
         see("#Oak li", "ada has been reminded$")
+        see("#note.good", "^Booked.$")
+        book("2020-01-06T09:00", "1")
+        see("#note.bad", "in the past")
         book("2099-01-19T09:30", "1")
         see("#Oak li", r"Jan 19.* ada$")
         browser.do("switchTab", "ada", "bob")
@@ -127,26 +129,32 @@ class Rooms(Case):
         see("#note.good", "All 2 weeks are booked")
         SCREENSHOTS.mkdir(exist_ok=True)
         browser.do("layOut", settings.FULL and str(SCREENSHOTS / "rooms"))
-        browser.do("click", "#Oak button")
+        browser.do("doubleClick", "#Oak button")
         browser.do("switchTab", "bob", "ada")
         see("#Oak b", r"^ada \| bob \| ada$")
 
-    def book_in_a_crowd(self):
-        """Returns the acknowledged bookings."""
+        # Bookings beyond the first page of `upcoming` survive a reload.
+        for hour in range(10, 20):
+            series = {"room": "Maple", "user": "eve", "from": f"2098-01-06T{hour}:00Z", "minutes": 60, "weeks": 52}
+            self.assertEqual(self.post(series)[0], 200)
+        browser.do("open", self.url)
+        see("#Oak b", r"^ada \| bob \| ada$")
+        self.assertEqual(len(browser.do("texts", "#Maple li")), 520)
+
+    def book_in_a_crowd(self, now):
+        """Returns the acknowledged bookings. Those of this week have begun, so their reminders are due at once."""
         stop, booked, statuses = threading.Event(), [], collections.Counter()
 
         def book(choose):
             while not stop.wait(0.05):
-                start = LONG_AGO + datetime.timedelta(
-                    weeks=choose.randrange(4 + len(booked) // 8), minutes=15 * choose.randrange(40)
-                )
+                start = now + datetime.timedelta(weeks=choose.randrange(3), minutes=-15 * choose.randrange(8))
                 weeks = choose.randint(1, 4)
                 status, body = self.post(
                     {
-                        "room": choose.choice("AB"),
+                        "room": f"room {choose.randrange(2 + len(booked) // 4)}",
                         "user": "crowd",
-                        "from": f"{start.isoformat()}Z",
-                        "minutes": 50,
+                        "from": start.isoformat(timespec="seconds"),
+                        "minutes": 600,
                         "weeks": weeks,
                     }
                 )
@@ -174,11 +182,13 @@ class Rooms(Case):
     def test_bookings_never_overlap_and_are_reminded_while_the_leader_is_killed(self):
         self.start_demo()
         self.visit()
-        booked = self.book_in_a_crowd()
+        now = datetime.datetime.now(datetime.UTC)
+        booked = self.book_in_a_crowd(now)
+        due = {row["id"] for row in booked if datetime.datetime.fromisoformat(row["from"]) <= now}
 
         def all_reminded():
             crowd = [row for row in self.stored_bookings() if row["user"] == "crowd"]
-            return all(row.get("isReminded") for row in crowd) and crowd
+            return {row["id"] for row in crowd if row.get("isReminded")} == due and crowd
 
         stored = self.wait(all_reminded, pause=1)
         self.assertCountEqual([row["id"] for row in stored], [row["id"] for row in booked])
@@ -186,7 +196,7 @@ class Rooms(Case):
             sorted((row["room"], row["from"]["$date"], row["to"]["$date"]) for row in stored)
         ):
             self.assertTrue(first[0] != second[0] or first[2] <= second[1], (first, second))
-        self.assertEqual(len(set(re.findall(r"mail (\S+) to crowd", self.output.read_text()))), len(booked))
+        self.assertEqual(len(set(re.findall(r"mail (\S+) to crowd", self.output.read_text()))), len(due))
 
         self.demo.send_signal(signal.SIGINT)
         self.assertEqual(self.demo.wait(settings.timeout(90)), 0, self.output.read_text()[-3000:])
