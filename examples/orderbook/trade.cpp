@@ -22,23 +22,22 @@ constexpr char kUsage[] =
     "LOCKSTEP_ENDPOINTS lists the nodes: IPV4:PORT,IPV4:PORT,... or NAME:PORT\n";
 constexpr char kDefaultEndpoints[] = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403";
 
-// Returns the response, or throws. Queries need no key.
+// Returns the response, or throws. Without a key, channel::Call generates one.
 template <typename Request, typename Response>
 Response Call(Stub &stub,
               grpc::Status (Stub::*method)(grpc::ClientContext *, const Request &, Response *),
               const Request &request, const std::string &key = "")
 {
     Response response;
-    const channel::Outcome outcome =
-        channel::Call(stub, method, request, &response, key.empty() ? channel::GenerateKey() : key);
+    const channel::Outcome outcome = channel::Call(stub, method, request, &response, key);
     if (outcome.status.ok())
         return response;
 
     std::string message = outcome.status.error_message();
     if (outcome.WasRejected())
         message = "rejected: " + message;
-    else if (!key.empty())
-        message += "\nThe command may have been applied. Retry it only with --key " + key;
+    else if (outcome.fate == channel::Fate::kUnknown)
+        message += "\nRetry a command only with --key " + outcome.key;
     throw std::runtime_error(message);
 }
 
@@ -93,7 +92,7 @@ void ShowDepth(Stub &stub)
 
 void Run(std::vector<std::string> args)
 {
-    std::string key = channel::GenerateKey();
+    std::string key;
     if (args.size() >= 2 && args[0] == "--key" && !args[1].empty()) {
         key = args[1];
         args.erase(args.begin(), args.begin() + 2);

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 import json
 import os
+import random
 import sys
 import time
 
@@ -20,9 +21,11 @@ OPTIONS = {
     "grpc.keepalive_timeout_ms": 2000,
     "grpc.http2.ping_timeout_ms": 2000,
     "grpc.http2.max_pings_without_data": 0,
+    "grpc.http2.bdp_probe": 0,
+    "grpc.http2.lookahead_bytes": 4194304,
     "grpc.max_reconnect_backoff_ms": 2000,
 }
-RETRYABLE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+RETRYABLE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.ABORTED)
 
 seat, key = sys.argv[1:]
 request = ProposeRequest(command=seat.encode())
@@ -35,9 +38,11 @@ while time.time() < deadline:
         response = stub.Propose(request, metadata=[("idempotency-key", key)], timeout=10)
         break
     except grpc.RpcError as error:
-        if error.code() not in RETRYABLE:
-            raise
-        time.sleep(0.1)
+        retry_after_ms = dict(error.trailing_metadata() or ()).get("lockstep-retry-after-ms")
+        if error.code() not in RETRYABLE and not retry_after_ms:
+            # An earlier attempt may have been applied, whatever this error says.
+            sys.exit(f"{error.details()}; try again only with the same key")
+        time.sleep(int(retry_after_ms or 100) / 1000 * random.uniform(1, 1.5))
 else:
     sys.exit("no answer; try again with the same key")
 

@@ -15,9 +15,12 @@ import java.net.InetSocketAddress;
 import java.net.URI;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.UUID;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Function;
 
 /** A gRPC channel that keeps working when a lockstep node fails. It suits any service. */
@@ -31,10 +34,42 @@ final class Channel {
         "methodConfig": [{"name": [{}], "waitForReady": true}]
       }""";
 
-  // Even a very busy cluster remembers an idempotency key for a minute, so stop well before that.
+  // A cluster remembers your own idempotency key for at least a minute, so stop well before that.
   private static final long RETRY_MS = 30_000;
   private static final long ATTEMPT_MS = 10_000;
   private static final long PAUSE_MS = 100;
+  private static final long BACKOFF_MS_MAX = 1000;
+
+  private static final Metadata.Key<byte[]> ENTITY_ERROR =
+      Metadata.Key.of("lockstep-error-bin", Metadata.BINARY_BYTE_MARSHALLER);
+
+  // The cluster's time minus this host's.
+  private static volatile long clockOffsetMs;
+
+  /** What became of a command whose call has no response. */
+  enum Outcome {
+    /** Your handler has rejected the call. The status is the handler's. */
+    REFUSED,
+    /** lockstep has rejected every attempt. The command was not applied, and never will be. */
+    NOT_APPLIED,
+    /** The command may have been applied. Retry it only with the same key. */
+    OUTCOME_UNKNOWN,
+    /** The command was applied, but the cluster no longer has the response. */
+    REPLY_GONE
+  }
+
+  /** A call has no response. */
+  @SuppressWarnings("serial")
+  static final class CallException extends StatusRuntimeException {
+    final Outcome outcome;
+    final String key;
+
+    CallException(Outcome outcome, String key, Status status, Metadata trailers) {
+      super(status, trailers);
+      this.outcome = outcome;
+      this.key = key;
+    }
+  }
 
   /**
    * Returns a channel for your stubs.
@@ -65,51 +100,147 @@ final class Channel {
     return builder.build();
   }
 
-  /** Like the other call(), with a random idempotency key. */
+  /** Like the other call(), with a generated idempotency key. */
   static <S extends AbstractStub<S>, R> R call(S stub, Function<S, R> method)
       throws InterruptedException {
-    return call(stub, method, UUID.randomUUID().toString());
+    return call(stub, method, null);
   }
 
   /**
    * Calls a unary method of a blocking stub, and retries until a node answers. All attempts have
    * the same idempotency key, so the cluster applies a command only once.
+   *
+   * @throws CallException if there is no response
    */
-  static <S extends AbstractStub<S>, R> R call(S stub, Function<S, R> method, String key)
+  static <S extends AbstractStub<S>, R> R call(S stub, Function<S, R> method, String ownKey)
       throws InterruptedException {
+    boolean isGenerated = ownKey == null || ownKey.isEmpty();
+    String key = isGenerated ? generateKey() : ownKey;
+    long began = System.currentTimeMillis();
+    boolean mayBeApplied = false;
+    long backoffMs = 0;
+
+    while (true) {
+      Status status;
+      Metadata trailers;
+      try {
+        return attempt(stub, method, key);
+      } catch (StatusRuntimeException error) {
+        status = error.getStatus();
+        trailers = error.getTrailers() != null ? error.getTrailers() : new Metadata();
+      }
+
+      Status.Code code = status.getCode();
+      String outcome = trailers.get(name("lockstep-outcome"));
+      long retryAfterMs = number(trailers, "lockstep-retry-after-ms");
+      boolean mayRetry = isTransient(code, trailers);
+
+      // A fenced shard of entities rejects an attempt without looking at its key.
+      if ("refused".equals(outcome) && mayRetry && trailers.containsKey(ENTITY_ERROR)) {
+        outcome = "not-appended";
+      }
+
+      // These answers hold for every attempt, because the cluster stores them with the key.
+      if ("refused".equals(outcome)) {
+        throw new CallException(Outcome.REFUSED, key, status, trailers);
+      }
+      if ("skipped".equals(outcome)) {
+        throw new CallException(Outcome.NOT_APPLIED, key, status, trailers);
+      }
+      if (outcome == null && code == Status.Code.ALREADY_EXISTS) {
+        throw new CallException(Outcome.REPLY_GONE, key, status, trailers);
+      }
+
+      // The key is too old because this host's clock is slow. If the cluster still has all keys
+      // that it has applied since this call began, no copy was applied, and a new key is safe.
+      long ageMs = System.currentTimeMillis() - began;
+      long windowMs = number(trailers, "lockstep-key-window-ms");
+      if (isGenerated && !mayBeApplied && ageMs >= 0 && ageMs < windowMs / 2) {
+        key = generateKey();
+        outcome = "not-appended";
+        mayRetry = true;
+      }
+
+      // A rejection describes one attempt, and says nothing about earlier ones.
+      if (!"not-appended".equals(outcome)) {
+        mayBeApplied = true;
+      }
+
+      // Under overload, wait longer each time, and spread the retries of different calls.
+      long pauseMs = PAUSE_MS;
+      if (retryAfterMs > 0) {
+        backoffMs = Math.max(retryAfterMs, Math.min(2 * backoffMs, BACKOFF_MS_MAX));
+        pauseMs = backoffMs + ThreadLocalRandom.current().nextLong(backoffMs / 2 + 1);
+      }
+
+      // Check the time again after the pause, in case this host was suspended.
+      if (mayRetry && ageMs + pauseMs <= RETRY_MS) {
+        Thread.sleep(pauseMs);
+        if (System.currentTimeMillis() - began <= RETRY_MS) {
+          continue;
+        }
+      }
+      if (!mayBeApplied) {
+        throw new CallException(Outcome.NOT_APPLIED, key, status, trailers);
+      }
+
+      // The status and the trailers of a rejection would suggest that nothing was applied.
+      String note = " (the outcome is unknown; the idempotency key is " + key + ")";
+      status = status.withDescription(status.getDescription() + note);
+      if ("not-appended".equals(outcome) || retryAfterMs > 0) {
+        status = Status.UNAVAILABLE.withDescription(status.getDescription());
+        trailers = new Metadata();
+      }
+      throw new CallException(Outcome.OUTCOME_UNKNOWN, key, status, trailers);
+    }
+  }
+
+  private static <S extends AbstractStub<S>, R> R attempt(
+      S stub, Function<S, R> method, String key) {
     Metadata metadata = new Metadata();
     metadata.put(name("idempotency-key"), key);
 
     // gRPC ignores healthCheckConfig unless grpc-services is on the class path. Ask an isolated
     // node to fail immediately instead of waiting for a leader.
     metadata.put(name("lockstep-retry"), "no");
-    S keyed = stub.withInterceptors(MetadataUtils.newAttachHeadersInterceptor(metadata));
 
-    long deadline = System.currentTimeMillis() + RETRY_MS;
-    while (true) {
-      try {
-        return method.apply(keyed.withDeadlineAfter(ATTEMPT_MS, TimeUnit.MILLISECONDS));
-      } catch (StatusRuntimeException error) {
-        if (!isTransient(error) || System.currentTimeMillis() > deadline) {
-          throw error;
-        }
+    AtomicReference<Metadata> trailers = new AtomicReference<>();
+    S keyed =
+        stub.withInterceptors(
+            MetadataUtils.newAttachHeadersInterceptor(metadata),
+            MetadataUtils.newCaptureMetadataInterceptor(new AtomicReference<>(), trailers));
+    try {
+      return method.apply(keyed.withDeadlineAfter(ATTEMPT_MS, TimeUnit.MILLISECONDS));
+    } finally {
+      // A node sends its time if the date of a key is wrong.
+      long timeMs = trailers.get() != null ? number(trailers.get(), "lockstep-time") : 0;
+      if (timeMs != 0) {
+        clockOffsetMs = timeMs - System.currentTimeMillis();
       }
-      Thread.sleep(PAUSE_MS);
     }
   }
 
-  private static boolean isTransient(StatusRuntimeException error) {
-    Metadata trailers = error.getTrailers() != null ? error.getTrailers() : new Metadata();
-
-    // An error that the state machine has returned is final, whatever its status.
-    if ("refused".equals(trailers.get(name("lockstep-outcome")))) {
-      return false;
+  /** Whether another attempt may succeed. With a code, ABORTED is the final answer of an entity. */
+  private static boolean isTransient(Status.Code code, Metadata trailers) {
+    if (code == Status.Code.ABORTED) {
+      return !trailers.containsKey(name("lockstep-code"));
     }
-
-    Status.Code code = error.getStatus().getCode();
     return code == Status.Code.UNAVAILABLE
         || code == Status.Code.DEADLINE_EXCEEDED
         || trailers.containsKey(name("lockstep-retry-after-ms"));
+  }
+
+  /** The date in a key lets the cluster reject a copy that is too old to be recognized. */
+  private static String generateKey() {
+    String random = UUID.randomUUID().toString().replace("-", "");
+    long dateMs = System.currentTimeMillis() + clockOffsetMs;
+    return String.format(Locale.ROOT, "lockstep-%013d-%s", dateMs, random);
+  }
+
+  /** Returns 0 if there is no such trailer. */
+  private static long number(Metadata trailers, String trailer) {
+    String text = trailers.get(name(trailer));
+    return text != null ? Long.parseLong(text) : 0;
   }
 
   private static Metadata.Key<String> name(String text) {

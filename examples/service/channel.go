@@ -6,8 +6,10 @@ package main
 import (
 	"context"
 	"crypto/rand"
-	"encoding/hex"
+	"fmt"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -29,11 +31,39 @@ const serviceConfig = `{
 }`
 
 const (
-	// Even a very busy cluster remembers an idempotency key for a minute, so stop well before that.
+	// A cluster remembers your own idempotency key for at least a minute, so stop well before that.
 	retryWindow    = 30 * time.Second
 	attemptTimeout = 10 * time.Second
 	retryPause     = 100 * time.Millisecond
+	backoffMax     = time.Second
 )
+
+// clockOffsetMs is the cluster's time minus this host's.
+var clockOffsetMs atomic.Int64
+
+// CallOutcome says what became of a command whose call has no response.
+type CallOutcome string
+
+const (
+	// Refused means that your handler has rejected the call. The status is the handler's.
+	Refused CallOutcome = "Refused"
+	// NotApplied means that lockstep has rejected every attempt. The command was not applied, and never will be.
+	NotApplied CallOutcome = "NotApplied"
+	// OutcomeUnknown means that the command may have been applied. Retry it only with the same key.
+	OutcomeUnknown CallOutcome = "OutcomeUnknown"
+	// ReplyGone means that the command was applied, but the cluster no longer has the response.
+	ReplyGone CallOutcome = "ReplyGone"
+)
+
+// CallError is the type of every error of call. It works with status.Code and status.Convert.
+type CallError struct {
+	Outcome CallOutcome
+	Key     string
+	Status  *status.Status
+}
+
+func (e *CallError) Error() string              { return e.Status.Err().Error() }
+func (e *CallError) GRPCStatus() *status.Status { return e.Status }
 
 // connect returns a channel for your stubs. endpoints is "NAME:PORT" for a name with the addresses of all nodes, or
 // "HOST:PORT,HOST:PORT,...". The options must include the transport credentials.
@@ -61,51 +91,152 @@ func connect(endpoints string, options ...grpc.DialOption) (*grpc.ClientConn, er
 	return grpc.Dial("lockstep:///nodes", append(options, grpc.WithResolvers(nodes))...)
 }
 
-// isTransient reports whether another attempt may succeed. An error that the state machine has returned is final,
-// whatever its status.
+// isTransient reports whether another attempt may succeed.
 func isTransient(err error, trailer metadata.MD) bool {
-	if outcome := trailer.Get("lockstep-outcome"); len(outcome) > 0 && outcome[0] == "refused" {
+	switch status.Code(err) {
+	case codes.Aborted: // with a code, it is the final answer of an entity
+		return firstValue(trailer, "lockstep-code") == ""
+	case codes.Unavailable, codes.DeadlineExceeded:
+		return true
+	}
+	return firstValue(trailer, "lockstep-retry-after-ms") != ""
+}
+
+func firstValue(entries metadata.MD, name string) string {
+	if values := entries.Get(name); len(values) > 0 {
+		return values[0]
+	}
+	return ""
+}
+
+// trailerNumber returns 0 if there is no such trailer.
+func trailerNumber(trailer metadata.MD, name string) int64 {
+	number, _ := strconv.ParseInt(firstValue(trailer, name), 10, 64)
+	return number
+}
+
+func randomBytes(count int) []byte {
+	bytes := make([]byte, count)
+	if _, err := rand.Read(bytes); err != nil {
+		panic(err)
+	}
+	return bytes
+}
+
+// generateKey returns an idempotency key. Its date lets the cluster reject a copy that is too old to be recognized.
+func generateKey() string {
+	return fmt.Sprintf("lockstep-%013d-%x", time.Now().UnixMilli()+clockOffsetMs.Load(), randomBytes(16))
+}
+
+// pauseForRetry reports whether there is still time for an attempt after the pause.
+func pauseForRetry(ctx context.Context, began time.Time, pause time.Duration) bool {
+	if time.Since(began)+pause > retryWindow {
 		return false
 	}
 
-	code := status.Code(err)
-	return code == codes.Unavailable || code == codes.DeadlineExceeded
-}
-
-// withIdempotencyKey adds a random key, unless ctx already has one.
-func withIdempotencyKey(ctx context.Context) context.Context {
-	if given, _ := metadata.FromOutgoingContext(ctx); len(given.Get("idempotency-key")) > 0 {
-		return ctx
+	select {
+	case <-ctx.Done():
+	case <-time.After(pause):
 	}
-
-	key := make([]byte, 16)
-	if _, err := rand.Read(key); err != nil {
-		panic(err)
-	}
-	return metadata.AppendToOutgoingContext(ctx, "idempotency-key", hex.EncodeToString(key))
+	return ctx.Err() == nil && time.Since(began) <= retryWindow
 }
 
 // call calls a unary method of a stub, and retries until a node answers. All attempts have the same idempotency key, so
-// the cluster applies a command only once.
+// the cluster applies a command only once. To use your own key, put "idempotency-key" into the metadata of ctx.
 func call[Request, Response any](
 	ctx context.Context,
 	method func(context.Context, Request, ...grpc.CallOption) (Response, error),
 	request Request,
 	options ...grpc.CallOption,
 ) (Response, error) {
-	ctx = withIdempotencyKey(ctx)
+	given, _ := metadata.FromOutgoingContext(ctx)
+	key := firstValue(given, "idempotency-key")
+	isGenerated := key == ""
+	if isGenerated {
+		key = generateKey()
+	}
 
 	// Round(0) selects the wall clock, which keeps running while this host is suspended.
-	deadline := time.Now().Round(0).Add(retryWindow)
+	began := time.Now().Round(0)
+	mayBeApplied := false
+	var delay time.Duration
+
 	for {
 		var trailer metadata.MD
 		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
+		if isGenerated {
+			attempt = metadata.AppendToOutgoingContext(attempt, "idempotency-key", key)
+		}
 		response, err := method(attempt, request, append(options, grpc.Trailer(&trailer))...)
 		cancel()
 
-		if !isTransient(err, trailer) || ctx.Err() != nil || time.Now().After(deadline) {
-			return response, err
+		// A node sends its time if the date of a key is wrong.
+		if now := trailerNumber(trailer, "lockstep-time"); now != 0 {
+			clockOffsetMs.Store(now - time.Now().UnixMilli())
 		}
-		time.Sleep(retryPause)
+		if err == nil {
+			return response, nil
+		}
+
+		last := status.Convert(err)
+		outcome := firstValue(trailer, "lockstep-outcome")
+		retryAfter := time.Duration(trailerNumber(trailer, "lockstep-retry-after-ms")) * time.Millisecond
+		mayRetry := isTransient(err, trailer)
+
+		// A fenced shard of entities rejects an attempt without looking at its key.
+		if outcome == "refused" && mayRetry && firstValue(trailer, "lockstep-error-bin") != "" {
+			outcome = "not-appended"
+		}
+
+		// These answers hold for every attempt, because the cluster stores them with the key.
+		switch {
+		case outcome == "refused":
+			return response, &CallError{Refused, key, last}
+		case outcome == "skipped":
+			return response, &CallError{NotApplied, key, last}
+		case outcome == "" && last.Code() == codes.AlreadyExists:
+			return response, &CallError{ReplyGone, key, last}
+		}
+
+		// The key is too old because this host's clock is slow. If the cluster still has all keys that it has applied
+		// since this call began, no copy was applied, and a new key is safe.
+		ageMs := time.Since(began).Milliseconds()
+		if isGenerated && !mayBeApplied && ageMs >= 0 && ageMs < trailerNumber(trailer, "lockstep-key-window-ms")/2 {
+			key = generateKey()
+			outcome = "not-appended"
+			mayRetry = true
+		}
+
+		// A rejection describes one attempt, and says nothing about earlier ones.
+		if outcome != "not-appended" {
+			mayBeApplied = true
+		}
+
+		// Under overload, wait longer each time, and spread the retries of different calls.
+		pause := retryPause
+		if retryAfter > 0 {
+			if delay *= 2; delay > backoffMax {
+				delay = backoffMax
+			}
+			if delay < retryAfter {
+				delay = retryAfter
+			}
+			pause = delay + delay*time.Duration(randomBytes(1)[0])/512
+		}
+
+		if mayRetry && pauseForRetry(ctx, began, pause) {
+			continue
+		}
+		if !mayBeApplied {
+			return response, &CallError{NotApplied, key, last}
+		}
+
+		// The status of a rejection would suggest that nothing was applied.
+		code := last.Code()
+		if outcome == "not-appended" || retryAfter > 0 {
+			code = codes.Unavailable
+		}
+		unknown := status.Newf(code, "%s (the outcome is unknown; the idempotency key is %s)", last.Message(), key)
+		return response, &CallError{OutcomeUnknown, key, unknown}
 	}
 }

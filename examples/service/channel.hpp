@@ -2,9 +2,12 @@
 // A gRPC channel that keeps working when a lockstep node fails. It suits any service.
 #pragma once
 
+#include <algorithm>
+#include <atomic>
 #include <chrono>
 #include <cstdlib>
 #include <iomanip>
+#include <locale>
 #include <map>
 #include <memory>
 #include <random>
@@ -29,10 +32,17 @@ inline constexpr char kServiceConfig[] = R"({
 // answers to their pings. This runs before main(), because gRPC reads the variable when it starts.
 inline const int kPollingIsSet = setenv("GRPC_CLIENT_CHANNEL_BACKUP_POLL_INTERVAL_MS", "500", 0);
 
-// Even a very busy cluster remembers an idempotency key for a minute, so stop well before that.
+// A cluster remembers your own idempotency key for at least a minute, so stop well before that.
 inline constexpr std::chrono::seconds kRetryWindow{30};
 inline constexpr std::chrono::seconds kAttemptTimeout{10};
 inline constexpr std::chrono::milliseconds kRetryPause{100};
+inline constexpr std::chrono::milliseconds kBackoffMax{1000};
+
+// Unlike the steady clock, the system clock keeps running while this host is suspended.
+using Clock = std::chrono::system_clock;
+
+// The cluster's time minus this host's.
+inline std::atomic<Clock::duration> clock_offset{Clock::duration::zero()};
 
 // Returns a channel for your stubs.
 // endpoints: "NAME:PORT" for a name with the addresses of all nodes, or "IPV4:PORT,IPV4:PORT,...".
@@ -59,6 +69,11 @@ inline std::shared_ptr<grpc::Channel> Connect(const std::string &endpoints,
     arguments.SetInt("grpc.http2.ping_timeout_ms", 2000);
     arguments.SetInt("grpc.http2.max_pings_without_data", 0);
 
+    // gRPC also pings to size its window. On a slow link, those pings would time out behind a
+    // large response. Use a fixed window instead.
+    arguments.SetInt("grpc.http2.bdp_probe", 0);
+    arguments.SetInt("grpc.http2.lookahead_bytes", 4194304);
+
     // By default, gRPC waits up to two minutes before it dials a node again.
     arguments.SetInt("grpc.max_reconnect_backoff_ms", 2000);
 
@@ -66,47 +81,116 @@ inline std::shared_ptr<grpc::Channel> Connect(const std::string &endpoints,
     return grpc::CreateCustomChannel(target, credentials, arguments);
 }
 
-// Returns 128 random bits in hexadecimal.
+// The date in a key lets the cluster reject a copy that is too old to be recognized.
 inline std::string GenerateKey()
 {
+    const auto date = Clock::now().time_since_epoch() + clock_offset.load();
     std::random_device random;
     std::ostringstream key;
 
+    key.imbue(std::locale::classic());
+    key << "lockstep-" << std::setfill('0') << std::setw(13) << date / std::chrono::milliseconds(1)
+        << '-' << std::hex;
     for (int i = 0; i < 4; i++)
-        key << std::hex << std::setfill('0') << std::setw(8) << random();
+        key << std::setw(8) << random();
     return key.str();
 }
+
+// What became of a command.
+enum class Fate {
+    kApplied,
+    kRefused,    // Your handler has rejected the call. The status is the handler's.
+    kNotApplied, // lockstep has rejected every attempt. The command never will be applied.
+    kUnknown,    // The command may have been applied. Retry it only with the same key.
+    kReplyGone,  // The command was applied, but the cluster no longer has the response.
+};
 
 struct Outcome {
     grpc::Status status;
     std::multimap<std::string, std::string> trailers;
+    Fate fate = Fate::kUnknown;
+    std::string key;
 
-    // Whether the state machine has returned this error. That is final, whatever the status.
-    bool WasRejected() const
+    // Returns "" if there is no such trailer.
+    std::string Trailer(const std::string &name) const
     {
-        const auto outcome = trailers.find("lockstep-outcome");
-        return outcome != trailers.end() && outcome->second == "refused";
+        const auto found = trailers.find(name);
+        return found != trailers.end() ? found->second : "";
     }
 
+    std::chrono::milliseconds Milliseconds(const std::string &name) const
+    {
+        return std::chrono::milliseconds(std::atoll(Trailer(name).c_str()));
+    }
+
+    bool WasRejected() const { return fate == Fate::kRefused; }
+
+    // Whether another attempt may succeed.
     bool IsTransient() const
     {
         const grpc::StatusCode code = status.error_code();
-        return !WasRejected() && (code == grpc::StatusCode::UNAVAILABLE ||
-                                  code == grpc::StatusCode::DEADLINE_EXCEEDED);
+        if (WasRejected() || Trailer("lockstep-outcome") == "skipped")
+            return false;
+        if (code == grpc::StatusCode::ABORTED) // with a code, it is the final answer of an entity
+            return trailers.count("lockstep-code") == 0;
+        return code == grpc::StatusCode::UNAVAILABLE ||
+               code == grpc::StatusCode::DEADLINE_EXCEEDED ||
+               trailers.count("lockstep-retry-after-ms") > 0;
     }
 };
+
+// Returns the fate of a single attempt. `is_final` is set if that fate holds for every attempt,
+// because the cluster stores the answer with the key.
+inline Fate FateOfAttempt(const Outcome &attempt, bool *is_final)
+{
+    const std::string outcome = attempt.Trailer("lockstep-outcome");
+
+    // A fenced shard of entities rejects an attempt without looking at its key.
+    const bool is_fenced = outcome == "refused" && attempt.IsTransient() &&
+                           attempt.trailers.count("lockstep-error-bin") > 0;
+
+    *is_final = true;
+    if (attempt.status.ok())
+        return Fate::kApplied;
+    if (outcome == "refused" && !is_fenced)
+        return Fate::kRefused;
+    if (outcome == "skipped")
+        return Fate::kNotApplied;
+    if (outcome.empty() && attempt.status.error_code() == grpc::StatusCode::ALREADY_EXISTS)
+        return Fate::kReplyGone;
+
+    *is_final = false;
+    return outcome == "not-appended" || is_fenced ? Fate::kNotApplied : Fate::kUnknown;
+}
+
+// Turns the last attempt into the outcome of a call that may have been applied.
+inline Outcome AsUnknown(Outcome last)
+{
+    // The status and the trailers of a rejection would suggest that nothing was applied.
+    grpc::StatusCode code = last.status.error_code();
+    if (last.fate == Fate::kNotApplied || last.trailers.count("lockstep-retry-after-ms") > 0) {
+        code = grpc::StatusCode::UNAVAILABLE;
+        last.trailers.clear();
+    }
+
+    const std::string note = " (the outcome is unknown; the idempotency key is " + last.key + ")";
+    last.status = grpc::Status(code, last.status.error_message() + note);
+    last.fate = Fate::kUnknown;
+    return last;
+}
 
 // Calls a unary method of a stub, and retries until a node answers. All attempts have the same
 // idempotency key, so the cluster applies a command only once.
 template <typename Stub, typename Request, typename Response>
 Outcome Call(Stub &stub,
              grpc::Status (Stub::*method)(grpc::ClientContext *, const Request &, Response *),
-             const Request &request, Response *response, const std::string &key = GenerateKey(),
+             const Request &request, Response *response, const std::string &own_key = "",
              const std::multimap<std::string, std::string> &metadata = {})
 {
-    // Unlike the steady clock, the system clock keeps running while this host is suspended.
-    using Clock = std::chrono::system_clock;
-    const auto deadline = Clock::now() + kRetryWindow;
+    const auto began = Clock::now();
+    std::string key = own_key.empty() ? GenerateKey() : own_key;
+    std::chrono::milliseconds backoff{0};
+    bool may_be_applied = false;
 
     for (;;) {
         grpc::ClientContext context;
@@ -116,14 +200,50 @@ Outcome Call(Stub &stub,
             context.AddMetadata(name, value);
 
         Outcome outcome;
+        outcome.key = key;
         outcome.status = (stub.*method)(&context, request, response);
         for (const auto &[name, value] : context.GetServerTrailingMetadata())
             outcome.trailers.emplace(std::string(name.begin(), name.end()),
                                      std::string(value.begin(), value.end()));
 
-        if (!outcome.IsTransient() || Clock::now() > deadline)
+        // A node sends its time if the date of a key is wrong.
+        if (outcome.trailers.count("lockstep-time") > 0)
+            clock_offset = outcome.Milliseconds("lockstep-time") - Clock::now().time_since_epoch();
+
+        bool is_final = false;
+        outcome.fate = FateOfAttempt(outcome, &is_final);
+        if (is_final)
             return outcome;
-        std::this_thread::sleep_for(kRetryPause);
+
+        // The key is too old because this host's clock is slow. If the cluster still has all keys
+        // that it has applied since this call began, no copy was applied, and a new key is safe.
+        const auto age = Clock::now() - began;
+        const bool needs_new_key = own_key.empty() && !may_be_applied && age.count() >= 0 &&
+                                   age < outcome.Milliseconds("lockstep-key-window-ms") / 2;
+        if (needs_new_key) {
+            key = GenerateKey();
+            outcome.fate = Fate::kNotApplied;
+        }
+
+        // A rejection describes one attempt, and says nothing about earlier ones.
+        if (outcome.fate == Fate::kUnknown)
+            may_be_applied = true;
+
+        // Under overload, wait longer each time, and spread the retries of different calls.
+        const auto retry_after = outcome.Milliseconds("lockstep-retry-after-ms");
+        auto pause = kRetryPause;
+        if (retry_after.count() > 0) {
+            backoff = std::max(retry_after, std::min(2 * backoff, kBackoffMax));
+            pause = backoff + backoff * (std::random_device()() % 500) / 1000;
+        }
+
+        // Check the time again after the pause, in case this host was suspended.
+        if ((outcome.IsTransient() || needs_new_key) && age + pause <= kRetryWindow) {
+            std::this_thread::sleep_for(pause);
+            if (Clock::now() - began <= kRetryWindow)
+                continue;
+        }
+        return may_be_applied ? AsUnknown(outcome) : outcome;
     }
 }
 

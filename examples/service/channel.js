@@ -2,7 +2,7 @@
 // A gRPC channel that keeps working when a lockstep node fails. It suits any service.
 'use strict';
 
-const { randomUUID } = require('crypto');
+const { randomBytes } = require('crypto');
 const { setTimeout: sleep } = require('timers/promises');
 const grpc = require('@grpc/grpc-js');
 
@@ -22,10 +22,33 @@ const OPTIONS = {
   'grpc.max_reconnect_backoff_ms': 2000,
 };
 
-// Even a very busy cluster remembers an idempotency key for a minute, so stop well before that.
+// A cluster remembers your own idempotency key for at least a minute, so stop well before that.
 const RETRY_MS = 30_000;
 const ATTEMPT_MS = 10_000;
 const PAUSE_MS = 100;
+const BACKOFF_MS_MAX = 1000;
+
+let clockOffsetMs = 0; // the cluster's time minus this host's
+
+// A call has no response. The subclass says what became of the command.
+class CallError extends Error {
+  constructor(key, { code, details, metadata }, cause) {
+    super(`${code} ${grpc.status[code]}: ${details}`, { cause });
+    Object.assign(this, { name: this.constructor.name, key, code, details, metadata });
+  }
+}
+
+// Your handler has rejected the call. The status is the handler's.
+class Refused extends CallError {}
+
+// lockstep has rejected every attempt. The command was not applied, and never will be.
+class NotApplied extends CallError {}
+
+// The command may have been applied. Retry it only with the same `key`.
+class OutcomeUnknown extends CallError {}
+
+// The command was applied, but the cluster no longer has the response.
+class ReplyGone extends CallError {}
 
 // Returns a stub of the class Service.
 // endpoints: "NAME:PORT" for a name with the addresses of all nodes, or "IPV4:PORT,IPV4:PORT,...".
@@ -44,38 +67,96 @@ function connect(Service, endpoints, credentials = grpc.credentials.createInsecu
   return new Service(isList ? `ipv4:${endpoints}` : `dns:${endpoints}`, credentials, options);
 }
 
-function isTransient(error) {
-  // An error that the state machine has returned is final, whatever its status.
-  if (error.metadata?.get('lockstep-outcome').includes('refused')) return false;
-  if (error.metadata?.get('lockstep-retry-after-ms').length > 0) return true;
-  return error.code === grpc.status.UNAVAILABLE || error.code === grpc.status.DEADLINE_EXCEEDED;
+// The date in a key lets the cluster reject a copy that is too old to be recognized.
+function generateKey() {
+  return `lockstep-${String(Date.now() + clockOffsetMs).padStart(13, '0')}-${randomBytes(16).toString('hex')}`;
 }
 
-function attempt(stub, method, request, metadata) {
-  const options = { deadline: Date.now() + ATTEMPT_MS };
-  return new Promise((resolve, reject) => {
-    stub[method](request, metadata, options, (error, response) => (error ? reject(error) : resolve(response)));
-  });
+// A node sends its time if the date of a key is wrong.
+function learnTime(trailers) {
+  const [time] = trailers.get('lockstep-time');
+  if (time) clockOffsetMs = Number(time) - Date.now();
 }
 
-// Calls a unary method of a stub, and retries until a node answers. All attempts have the same idempotency key, so the
-// cluster applies a command only once.
-async function call(stub, method, request, key = randomUUID(), extraMetadata = new grpc.Metadata()) {
+// Whether another attempt may succeed. With a code, ABORTED is the final answer of an entity.
+function isTransient(code, trailers) {
+  if (code === grpc.status.ABORTED) return !('lockstep-code' in trailers);
+  if (code === grpc.status.UNAVAILABLE || code === grpc.status.DEADLINE_EXCEEDED) return true;
+  return 'lockstep-retry-after-ms' in trailers;
+}
+
+// Resolves to the error or the response.
+function attempt(stub, method, request, key, extraMetadata) {
   const metadata = extraMetadata.clone();
   metadata.set('idempotency-key', key);
 
   // grpc-js ignores healthCheckConfig, so ask an isolated node to fail immediately instead of waiting for a leader.
   metadata.set('lockstep-retry', 'no');
 
-  const deadline = Date.now() + RETRY_MS;
+  const options = { deadline: Date.now() + ATTEMPT_MS };
+  return new Promise((resolve) => {
+    const running = stub[method](request, metadata, options, (error, response) => resolve({ error, response }));
+    running.on('status', (status) => learnTime(status.metadata));
+  });
+}
+
+// Calls a unary method of a stub, and retries until a node answers. All attempts have the same idempotency key, so the
+// cluster applies a command only once. Throws a CallError.
+async function call(stub, method, request, ownKey = undefined, extraMetadata = new grpc.Metadata()) {
+  const began = Date.now();
+  let key = ownKey || generateKey();
+  let mayBeApplied = false;
+  let backoffMs = 0;
+
   for (;;) {
-    try {
-      return await attempt(stub, method, request, metadata);
-    } catch (error) {
-      if (!isTransient(error) || Date.now() > deadline) throw error;
+    const { error, response } = await attempt(stub, method, request, key, extraMetadata);
+    if (!error) return response;
+
+    const trailers = error.metadata.getMap();
+    const retryAfter = trailers['lockstep-retry-after-ms'];
+    let outcome = trailers['lockstep-outcome'];
+    let mayRetry = isTransient(error.code, trailers);
+
+    // A fenced shard of entities rejects an attempt without looking at its key.
+    if (outcome === 'refused' && mayRetry && 'lockstep-error-bin' in trailers) outcome = 'not-appended';
+
+    // These answers hold for every attempt, because the cluster stores them with the key.
+    if (outcome === 'refused') throw new Refused(key, error, error);
+    if (outcome === 'skipped') throw new NotApplied(key, error, error);
+    if (error.code === grpc.status.ALREADY_EXISTS && !outcome) throw new ReplyGone(key, error, error);
+
+    // The key is too old because this host's clock is slow. If the cluster still has all keys that it has applied since
+    // this call began, no copy was applied, and a new key is safe.
+    const ageMs = Date.now() - began;
+    if (!ownKey && !mayBeApplied && ageMs >= 0 && ageMs < Number(trailers['lockstep-key-window-ms'] ?? 0) / 2) {
+      key = generateKey();
+      outcome = 'not-appended';
+      mayRetry = true;
     }
-    await sleep(PAUSE_MS);
+
+    // A rejection describes one attempt, and says nothing about earlier ones.
+    if (outcome !== 'not-appended') mayBeApplied = true;
+
+    // Under overload, wait longer each time, and spread the retries of different calls.
+    let pauseMs = PAUSE_MS;
+    if (retryAfter) {
+      backoffMs = Math.max(Number(retryAfter), Math.min(2 * backoffMs, BACKOFF_MS_MAX));
+      pauseMs = backoffMs * (1 + Math.random() / 2);
+    }
+
+    // Check the time again after the pause, in case this host was suspended.
+    if (mayRetry && ageMs + pauseMs <= RETRY_MS) {
+      await sleep(pauseMs);
+      if (Date.now() - began <= RETRY_MS) continue;
+    }
+    if (!mayBeApplied) throw new NotApplied(key, error, error);
+
+    // The status and the trailers of a rejection would suggest that nothing was applied.
+    const isRejection = outcome === 'not-appended' || retryAfter;
+    const { code, metadata } = isRejection ? { code: grpc.status.UNAVAILABLE, metadata: new grpc.Metadata() } : error;
+    const details = `${error.details} (the outcome is unknown; the idempotency key is ${key})`;
+    throw new OutcomeUnknown(key, { code, details, metadata }, error);
   }
 }
 
-module.exports = { connect, call };
+module.exports = { connect, call, CallError, Refused, NotApplied, OutcomeUnknown, ReplyGone };

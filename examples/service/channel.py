@@ -3,6 +3,7 @@
 
 import json
 import os
+import random
 import re
 import time
 import uuid
@@ -22,6 +23,10 @@ OPTIONS = {
     "grpc.keepalive_timeout_ms": 2000,
     "grpc.http2.ping_timeout_ms": 2000,
     "grpc.http2.max_pings_without_data": 0,
+    # gRPC also pings to size its window. On a slow link, those pings would time out behind a
+    # large response. Use a fixed window instead.
+    "grpc.http2.bdp_probe": 0,
+    "grpc.http2.lookahead_bytes": 4194304,
     # By default, gRPC waits up to two minutes before it dials a node again.
     "grpc.max_reconnect_backoff_ms": 2000,
 }
@@ -30,10 +35,49 @@ OPTIONS = {
 # answers to their pings. This takes effect only before the process creates its first channel.
 os.environ.setdefault("GRPC_CLIENT_CHANNEL_BACKUP_POLL_INTERVAL_MS", "500")
 
-# Even a very busy cluster remembers an idempotency key for a minute, so stop well before that.
+# A cluster remembers your own idempotency key for at least a minute, so stop well before that.
 RETRY_SECONDS = 30
 ATTEMPT_SECONDS = 10
 PAUSE_SECONDS = 0.1
+BACKOFF_SECONDS_MAX = 1
+
+clock_offset = 0.0  # the cluster's time minus this host's, in seconds
+
+
+class CallError(grpc.RpcError):
+    """A call has no response. The subclass says what became of the command."""
+
+    def __init__(self, key, code, details, trailers):
+        super().__init__(key, code, details, trailers)
+        self.key, self._code, self._details, self._trailers = self.args
+
+    def __str__(self):
+        return f"{self._code.name}: {self._details}"
+
+    def code(self):
+        return self._code
+
+    def details(self):
+        return self._details
+
+    def trailing_metadata(self):
+        return self._trailers
+
+
+class Refused(CallError):
+    """Your handler has rejected the call. The status is the handler's."""
+
+
+class NotApplied(CallError):
+    """lockstep has rejected every attempt. The command was not applied, and never will be."""
+
+
+class OutcomeUnknown(CallError):
+    """The command may have been applied. Retry it only with the same `key`."""
+
+
+class ReplyGone(CallError):
+    """The command was applied, but the cluster no longer has the response."""
 
 
 def connect(endpoints, credentials=None, authority=None):
@@ -58,26 +102,103 @@ def connect(endpoints, credentials=None, authority=None):
     return grpc.insecure_channel(target, options)
 
 
-def is_transient(error):
-    # An error that the state machine has returned is final, whatever its status.
-    if ("lockstep-outcome", "refused") in (error.trailing_metadata() or ()):
-        return False
-    return error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+def generate_key():
+    """The date in a key lets the cluster reject a copy that is too old to be recognized."""
+    return f"lockstep-{int((time.time() + clock_offset) * 1000):013}-{uuid.uuid4().hex}"
+
+
+def learn_time(trailers):
+    """A node sends its time if the date of a key is wrong."""
+    global clock_offset
+    if "lockstep-time" in trailers:
+        clock_offset = int(trailers["lockstep-time"]) / 1000 - time.time()
+
+
+def is_transient(code, trailers):
+    """Return whether another attempt may succeed."""
+    if code == grpc.StatusCode.ABORTED:  # with a code, it is the final answer of an entity
+        return "lockstep-code" not in trailers
+    if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
+        return True
+    return "lockstep-retry-after-ms" in trailers
+
+
+def attempt(method, request, metadata):
+    if not hasattr(method, "with_call"):
+        return method(request, metadata=metadata, timeout=ATTEMPT_SECONDS)
+
+    response, reply = method.with_call(request, metadata=metadata, timeout=ATTEMPT_SECONDS)
+    learn_time(dict(reply.trailing_metadata() or ()))
+    return response
 
 
 def call(method, request, key=None, metadata=()):
-    """Call a unary method of a stub, and retry until a node answers.
+    """Call a unary method of a stub, and retry until a node answers. Raises a CallError.
 
     All attempts have the same idempotency key, so the cluster applies a command only once.
     """
-    metadata = [("idempotency-key", key or str(uuid.uuid4())), *metadata]
+    is_generated = not key
+    key = key or generate_key()
+    may_be_applied = False
+    backoff = 0
 
     # Unlike the monotonic clock, the wall clock keeps running while this host is suspended.
-    deadline = time.time() + RETRY_SECONDS
+    began = time.time()
     while True:
         try:
-            return method(request, metadata=metadata, timeout=ATTEMPT_SECONDS)
-        except grpc.RpcError as error:
-            if not is_transient(error) or time.time() > deadline:
-                raise
-        time.sleep(PAUSE_SECONDS)
+            return attempt(method, request, [("idempotency-key", key), *metadata])
+        except grpc.RpcError as failure:
+            error = failure
+
+        code = error.code()
+        trailers = dict(error.trailing_metadata() or ())
+        outcome = trailers.get("lockstep-outcome")
+        retry_after = trailers.get("lockstep-retry-after-ms")
+        may_retry = is_transient(code, trailers)
+        learn_time(trailers)
+
+        # A fenced shard of entities rejects an attempt without looking at its key.
+        if outcome == "refused" and may_retry and "lockstep-error-bin" in trailers:
+            outcome = "not-appended"
+
+        # These answers hold for every attempt, because the cluster stores them with the key.
+        report = (key, code, error.details(), error.trailing_metadata())
+        if outcome == "refused":
+            raise Refused(*report) from error
+        if outcome == "skipped":
+            raise NotApplied(*report) from error
+        if code == grpc.StatusCode.ALREADY_EXISTS and not outcome:
+            raise ReplyGone(*report) from error
+
+        # The key is too old because this host's clock is slow. If the cluster still has all keys
+        # that it has applied since this call began, no copy was applied, and a new key is safe.
+        window = int(trailers.get("lockstep-key-window-ms", 0)) / 1000
+        if is_generated and not may_be_applied and 0 <= time.time() - began < window / 2:
+            key = generate_key()
+            outcome = "not-appended"
+            may_retry = True
+
+        # A rejection describes one attempt, and says nothing about earlier ones.
+        if outcome != "not-appended":
+            may_be_applied = True
+
+        # Under overload, wait longer each time, and spread the retries of different calls.
+        pause = PAUSE_SECONDS
+        if retry_after:
+            backoff = max(int(retry_after) / 1000, min(2 * backoff, BACKOFF_SECONDS_MAX))
+            pause = backoff * random.uniform(1, 1.5)
+
+        if not may_retry or time.time() + pause > began + RETRY_SECONDS:
+            break
+        time.sleep(pause)
+        if time.time() > began + RETRY_SECONDS:
+            break
+
+    if not may_be_applied:
+        raise NotApplied(*report) from error
+
+    # The status and the trailers of a rejection would suggest that nothing was applied.
+    details = f"{error.details()} (the outcome is unknown; the idempotency key is {key})"
+    if outcome == "not-appended" or retry_after:
+        raise OutcomeUnknown(key, grpc.StatusCode.UNAVAILABLE, details, ()) from error
+    raise OutcomeUnknown(key, code, details, error.trailing_metadata()) from error

@@ -37,6 +37,7 @@ system_tests = {
   'bootstrap': ['bootstrap'],
   'builds_halted': ['builds', 'Halted'],
   'builds_kv': ['builds', 'Kv', 'Plugins', 'TooOld'],
+  'call_outcomes': ['call_outcomes'],
   'calls': ['calls'],
   'cert': ['cert'],
   'change_feed': ['tutorial', 'ChangeFeed'],

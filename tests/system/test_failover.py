@@ -7,26 +7,20 @@ has those that need a compiler, and the faults of a follower.
 """
 
 import itertools
-import pathlib
-import re
-import shutil
-import subprocess
 import threading
 import time
 from concurrent import futures
 
-from harness import network, node, process, settings
+from harness import bank, network, node, process, settings
 from harness.case import Case, main, say
 from harness.clients import SECONDS, start_drivers
 from harness.waiting import until
 
-EXAMPLE = settings.SOURCE / "examples/service"
 CENTS = 5  # of each deposit
 DEPOSITS = 12  # enough for a round-robin channel to try every node several times
 PAUSE_SECONDS = 0.05
 
-# The sections of the example's README. gRPC for Node.js, and Debian's for Java, cannot check health.
-STUBS = ["Python", "Node.js", *(["Go", "C++", "Java"] if settings.FULL else [])]
+# gRPC for Node.js, and Debian's for Java, cannot check health.
 STUBS_WITH_HEALTH_CHECKS = ("Python stub", "Go stub", "C++ stub")
 
 # The libraries send plain commands. This handler lets the bank take an account's name as a deposit.
@@ -42,27 +36,6 @@ static int account_apply(struct lockstep_state *state, struct lockstep_bytes com
 
 LOCKSTEP_MANAGED("bank", "1", .service = &service, .apply = account_apply);
 """
-
-
-class Program:
-    """A client that answers each line of its input with one line. It ends with the test."""
-
-    def __init__(self, case, *command):
-        environment = process.clean_environment({"ENDPOINTS": ",".join(case.endpoints)})
-        del environment["GRPC_CLIENT_CHANNEL_BACKUP_POLL_INTERVAL_MS"]  # users do not have the harness's tuning
-
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-        self.popen = subprocess.Popen(process.dies_with_us(command), env=environment, cwd=case.folder, **pipes)
-        case.enterContext(self.popen)
-        case.addCleanup(process.end, self.popen)
-
-    def __call__(self, account):
-        print(account, file=self.popen.stdin, flush=True)
-        return self.popen.stdout.readline()
-
-    def is_connected_to(self, host):
-        _, connections, _ = process.run(["ss", "-Htnp", "state", "established"])
-        return re.search(rf"{re.escape(host)}\]?:\d+ .*pid={self.popen.pid},", connections) is not None
 
 
 class Depositor:
@@ -92,12 +65,11 @@ class Depositor:
 class Failover(Case):
     def setUp(self):
         super().setUp()
-        self.folder = pathlib.Path(shutil.copytree(EXAMPLE, f"{self.directory}/service"))
-        (self.folder / "node_modules").symlink_to(node.package() / "node_modules")
+        self.folder = bank.copy(self.directory)
 
         source = self.folder / "bank.c"
         source.write_text(source.read_text().partition("LOCKSTEP_MANAGED(")[0] + APPLY)
-        self.shell(f"make LOCKSTEP={settings.PROGRAM}")
+        bank.shell(self.folder, f"make LOCKSTEP={settings.PROGRAM}")
 
         self.network = network.Network(["n1", "n2", "n3"])
         self.addCleanup(self.network.close)
@@ -107,22 +79,7 @@ class Failover(Case):
         self.nodes.start().ready()
         self.endpoints = self.nodes.endpoints()
 
-    def shell(self, script):
-        environment = {"GOCACHE": str(settings.BUILD / "tests/system/go-cache"), "PATH": "/usr/bin:/bin"}
-        code, out, errors = process.run(["bash", "-ec", script], settings.timeout(300), environment, self.folder)
-        self.assertEqual(code, 0, f"{script}\n{out}{errors}")
-
     # ---- the clients ----
-
-    def start_stub(self, language):
-        """Follow the README, whose last line in each section runs the client."""
-        readme = (EXAMPLE / "README.md").read_text()
-        script = re.search(rf"(?s)\n## {re.escape(language)}\n.*?```sh\n(.*?)\n```", readme)[1]
-        *build, run = script.splitlines()
-
-        self.shell("\n".join([*build, "declare -p jars >variables 2>/dev/null || true"]))
-        variables = (self.folder / "variables").read_text()
-        return Program(self, "bash", "-c", f"{variables}exec {run} -")
 
     def start_library(self, driver):
         client = driver.open(self.endpoints)
@@ -137,16 +94,16 @@ class Failover(Case):
         endpoints = ",".join(self.endpoints)
         languages = ("python", "node", *(["asyncio"] if settings.FULL else []))
         senders = {
-            "C library": Program(self, settings.PROPOSE_LINES, endpoints),
+            "C library": self.enterContext(bank.Program(settings.PROPOSE_LINES, endpoints)),
             "lockstep propose": self.propose_once,
-            "lockstep propose -": Program(
-                self, settings.PROGRAM, "propose", "-", "--to", endpoints, "--timeout", f"{SECONDS}s"
+            "lockstep propose -": self.enterContext(
+                bank.Program(settings.PROGRAM, "propose", "-", "--to", endpoints, "--timeout", f"{SECONDS}s")
             ),
         }
         for driver in start_drivers(self.addCleanup, languages=languages):
             senders[f"{driver.language} library"] = self.start_library(driver)
-        for language in STUBS:
-            senders[f"{language} stub"] = self.start_stub(language)
+        for language in bank.STUBS:
+            senders[f"{language} stub"] = self.enterContext(bank.start_stub(self.folder, language, endpoints))
 
         return [Depositor(name, f"account{i}", send) for i, (name, send) in enumerate(senders.items())]
 

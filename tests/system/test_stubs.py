@@ -137,7 +137,7 @@ class Channels(Case):
             return config, re.findall(r'"(grpc\.[\w.]+)"[:,] (\d+)', text)
 
         config, options = settings_in("service/channel.py")
-        self.assertEqual((len(config), len(options)), (3, 5))
+        self.assertEqual((len(config), len(options)), (3, 7))
         for file in ("seats/book.py", "service/channel.hpp"):
             self.assertEqual(settings_in(file), (config, options), file)
         for file in ("service/channel.go", "service/channel.js", "service/Channel.java"):

@@ -1,0 +1,194 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The table of cases that every `call` follows. A scripted server plays each case against each client.
+
+Only the full length has the stubs that need a compiler.
+"""
+
+import dataclasses
+import itertools
+import re
+import tempfile
+from concurrent import futures
+
+from grpc import StatusCode
+from harness import bank
+from harness.case import Case, main
+from harness.scripted import ScriptedServer, answer
+
+HOUR = 3600
+
+# What a node can answer.
+APPLIED = answer("OK", position=7, durability="fsync")
+DROPPED = answer(None)
+LEADER_LOST = answer("UNAVAILABLE")
+PROPOSAL_LOST = answer("ABORTED")
+TIMED_OUT = answer("DEADLINE_EXCEEDED")
+NO_LEADER = answer("UNAVAILABLE", outcome="not-appended")
+BUSY = answer("RESOURCE_EXHAUSTED", outcome="not-appended", retry_after_ms=20)
+BUSY_FOR_LONG = BUSY.plus(retry_after_ms=HOUR * 1000)
+BUSY_AFTER_OWN_RETRY = answer("RESOURCE_EXHAUSTED", retry_after_ms=HOUR * 1000)
+DENIED = answer("PERMISSION_DENIED", outcome="not-appended")
+NO_METHOD = answer("UNIMPLEMENTED", outcome="not-appended")
+QUARANTINED = answer("INVALID_ARGUMENT", outcome="not-appended", cause="machine")
+SKIPPED = answer("ABORTED", outcome="skipped", position=7)
+REPLY_EVICTED = answer("ALREADY_EXISTS", repeated="yes", position=7)
+TOO_OLD = answer("OUT_OF_RANGE", time=0)
+NEVER_SEEN = TOO_OLD.plus(key_window_ms=HOUR * 1000)
+FENCED = answer("UNAVAILABLE", outcome="refused", code=1016, error_bin="CPgH")
+ENTITY_ENDED = answer("ABORTED", code=1011, error_bin="CPMH")
+
+
+def refusal(status, **trailers):
+    return answer(status, outcome="refused", position=7, **trailers)
+
+
+@dataclasses.dataclass
+class Row:
+    script: list  # a call makes exactly one attempt for each answer
+    outcome: str
+    status: str = "OK"  # that a stub reports
+    key: str = ""  # the caller's own
+    key_count: int = 1
+    is_for_entities: bool = False  # only a stub's `call` reaches lockstep's own services
+
+
+CASES = {
+    "an answer": Row([APPLIED], "applied"),
+    "failures are retried": Row([DROPPED, LEADER_LOST, PROPOSAL_LOST, TIMED_OUT, NO_LEADER, APPLIED], "applied"),
+    "back-pressure is retried": Row([BUSY, BUSY, BUSY, BUSY, APPLIED], "applied"),
+    "the caller's key is sent": Row([LEADER_LOST, APPLIED], "applied", key="order-1"),
+    # Rejections alone prove that nothing was applied.
+    "a final rejection": Row([NO_LEADER, BUSY, DENIED], "not applied", "PERMISSION_DENIED"),
+    "no such method": Row([NO_METHOD], "not applied", "UNIMPLEMENTED"),
+    "quarantined": Row([QUARANTINED], "not applied", "INVALID_ARGUMENT"),
+    "busy beyond the deadline": Row([BUSY_FOR_LONG], "not applied", "RESOURCE_EXHAUSTED"),
+    # No rejection erases an unknown outcome.
+    "dropped, then busy": Row([DROPPED, BUSY_FOR_LONG], "unknown", "UNAVAILABLE"),
+    "lost, then denied": Row([LEADER_LOST, NO_LEADER, DENIED], "unknown", "UNAVAILABLE"),
+    "timed out, then no such method": Row([TIMED_OUT, NO_METHOD], "unknown", "UNAVAILABLE"),
+    "lost, then quarantined": Row([PROPOSAL_LOST, QUARANTINED], "unknown", "UNAVAILABLE", key="order-2"),
+    "lost, then fenced": Row([LEADER_LOST, FENCED, DENIED], "unknown", "UNAVAILABLE", is_for_entities=True),
+    # Only the trailer makes an error a rejection.
+    "busy without the trailer": Row([BUSY_AFTER_OWN_RETRY], "unknown", "UNAVAILABLE"),
+    "the response does not fit": Row([answer("RESOURCE_EXHAUSTED")], "unknown", "RESOURCE_EXHAUSTED"),
+    "a permission is revoked": Row([answer("PERMISSION_DENIED")], "unknown", "PERMISSION_DENIED"),
+    "a proxy finds nothing": Row([answer("NOT_FOUND")], "unknown", "NOT_FOUND"),
+    "an entity ends": Row([ENTITY_ENDED], "unknown", "ABORTED", is_for_entities=True),
+    # An answer that is stored with the key settles earlier attempts.
+    "lost, then skipped": Row([LEADER_LOST, SKIPPED], "not applied", "ABORTED"),
+    "lost, then the reply is gone": Row([LEADER_LOST, REPLY_EVICTED], "reply gone", "ALREADY_EXISTS"),
+    "lost, then refused": Row([LEADER_LOST, refusal("ALREADY_EXISTS", repeated="yes")], "refused", "ALREADY_EXISTS"),
+    # A handler's status and code are never read as the node's.
+    **{f"the handler's {s.name}": Row([refusal(s.name)], "refused", s.name) for s in list(StatusCode)[1:]},
+    "the handler's code": Row([refusal("UNAVAILABLE", code=1016)], "refused", "UNAVAILABLE"),
+    # A key that is too old is replaced only if no copy can have been applied.
+    "too old": Row([TOO_OLD], "unknown", "OUT_OF_RANGE"),
+    "too old, and evicted meanwhile": Row([BUSY, TOO_OLD.plus(key_window_ms=20)], "unknown", "OUT_OF_RANGE"),
+    "too old, and never seen": Row([NEVER_SEEN, APPLIED], "applied", key_count=2),
+    "too old after a lost attempt": Row([LEADER_LOST, NEVER_SEEN], "unknown", "OUT_OF_RANGE"),
+    "the caller's key is too old": Row([NEVER_SEEN], "unknown", "OUT_OF_RANGE", key="lockstep-1000000000000-a"),
+}
+
+
+@dataclasses.dataclass
+class End:
+    """How a call has ended. None is something that the client does not report."""
+
+    outcome: str
+    status: str | None = None
+    key: str | None = None
+
+
+def status_name(number):
+    return next(status.name for status in StatusCode if status.value[0] == number)
+
+
+class Stub:
+    def __init__(self, case, language, endpoint):
+        self.program = case.enterClassContext(bank.start_stub(case.folder, language, endpoint))
+
+    def call(self, row):
+        line = self.program(f"ann {row.key}".strip())
+        if line == "ann has 5 cents\n":
+            return End("applied")
+
+        name, status, key = re.match(r"(\w+), status (\d+), key (\S+): ", line).groups()
+        words = re.findall("[A-Z][a-z]+", name) or name.split("_")
+        return End(" ".join(words).lower().removeprefix("outcome "), status_name(int(status)), key)
+
+
+class Outcomes(Case):
+    @classmethod
+    def setUpClass(cls):
+        cls.folder = bank.copy(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        cls.clients = {}
+        for language in bank.STUBS:
+            cls.add_client(f"{language} stub", Stub, language)
+
+    @classmethod
+    def add_client(cls, name, kind, *arguments):
+        server = ScriptedServer({})
+        cls.addClassCleanup(server.close)
+        cls.clients[name] = kind(cls, *arguments, server.endpoint)
+        cls.clients[name].server = server
+
+    def with_each_client(self, check):
+        with futures.ThreadPoolExecutor(len(self.clients)) as pool:
+            checks = {name: pool.submit(check, client) for name, client in self.clients.items()}
+        for name, checked in checks.items():
+            with self.subTest(name):
+                checked.result()
+
+    def play(self, client, row):
+        client.server.play(row.script)
+        return client.call(row), client.server.attempts
+
+    def check_case(self, client, name, row):
+        end, attempts = self.play(client, row)
+        keys = [attempt.key for attempt in attempts]
+
+        self.assertEqual((end.outcome, len(attempts)), (row.outcome, len(row.script)), name)
+        self.assertIn(end.status, (row.status, None), name)
+        self.assertEqual(len(set(keys)), row.key_count, name)
+        self.assertRegex(keys[0], f"^{row.key}$" if row.key else r"^lockstep-\d{13}-[0-9a-f]{32}$", name)
+        if row.outcome == "unknown":
+            self.assertEqual(end.key, keys[-1], name)
+        return keys[0]
+
+    def test_each_case_ends_as_the_table_says(self):
+        def check(client):
+            rows = {name: row for name, row in CASES.items() if isinstance(client, Stub) or not row.is_for_entities}
+            keys = {self.check_case(client, name, row) for name, row in rows.items()}
+            self.assertEqual(len(keys), len(rows))
+
+        self.with_each_client(check)
+
+    def test_a_rejected_call_waits_as_long_as_it_is_told_and_then_longer(self):
+        def check(client):
+            _, attempts = self.play(client, Row([BUSY.plus(retry_after_ms=110)] * 3 + [APPLIED], "applied"))
+            pauses = [later.arrived - earlier.arrived for earlier, later in itertools.pairwise(attempts)]
+            for pause, least in zip(pauses, (0.1, 0.2, 0.4), strict=True):
+                self.assertGreater(pause, least)
+
+        self.with_each_client(check)
+
+    def test_keys_are_dated_by_the_time_that_a_node_has_told(self):
+        def hours_ahead(attempt):
+            return round((int(attempt.key.split("-")[1]) / 1000 - attempt.arrived_wall) / HOUR)
+
+        def check(client):
+            # This host's clock is slow, then fast, and then right.
+            for script, hours in (
+                ([NEVER_SEEN.plus(time=HOUR), APPLIED], [0, 1]),
+                ([APPLIED.plus(time=-HOUR)], [1]),
+                ([refusal("NOT_FOUND", time=0)], [-1]),
+                ([APPLIED], [0]),
+            ):
+                _, attempts = self.play(client, Row(script, ""))
+                self.assertEqual([hours_ahead(attempt) for attempt in attempts], hours)
+
+        self.with_each_client(check)
+
+
+if __name__ == "__main__":
+    main()
