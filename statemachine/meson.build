@@ -63,6 +63,7 @@ lib_statemachine = static_library(
   'runner/plugin.c',
   'runner/profile.c',
   'runner/queries.c',
+  'runner/query_queue.c',
   'runner/reader_process.c',
   'runner/readers.c',
   'runner/row_counts.c',

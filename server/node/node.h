@@ -321,11 +321,12 @@ enum node_consistency {
 struct node_query {
     uint16_t kind;      /* enum command_kind */
     const char *client; /* as in struct node_command */
+    uint64_t caller;    /* identifies the client, also one without a name; callers take turns */
     enum node_consistency consistency;
     raft_index min_index;      /* the state must include this entry; ETIMEDOUT if it is not committed here in time */
     uint64_t cluster_id;       /* the cluster that min_index is from; 0 = not checked */
     uint64_t max_staleness_ns; /* for NODE_BOUNDED_STALE */
-    uint64_t timeout_ns;       /* from now; 0 = 10 s */
+    uint64_t timeout_ns;       /* from now; 0 = 10 s for min_index, and no limit on the wait for its turn */
     const uint8_t *query;
     uint32_t query_bytes;
     uint32_t *ret_place; /* NULL, or set when the query is accepted: the place for node_query_cancel() */

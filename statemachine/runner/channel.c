@@ -19,6 +19,7 @@
 #include "base/crc32c.h"
 #include "proto/api/shard_map.h"
 #include "statemachine/records/record.h"
+#include "statemachine/runner/step.h"
 
 enum {
     BOARD_BYTES = 320 << 10, /* a multiple of the largest page, so that the mailboxes begin on pages of their own */
@@ -102,6 +103,34 @@ uint32_t channel_base_crc(const struct entry_base *base)
 uint64_t channel_request_hash(uint64_t kind, const char *client, const uint8_t *bytes, size_t count)
 {
     return XXH3_64bits_withSeed(bytes, count, XXH3_64bits_withSeed(client, strlen(client), kind));
+}
+
+uint64_t channel_query_hash(struct mailbox_record record)
+{
+    struct query_record query;
+    struct step step;
+    const uint8_t *bytes = record.bytes + sizeof query;
+    const size_t count = record.count - sizeof query;
+    memcpy(&query, record.bytes, sizeof query);
+    if (query.kind != COMMAND_CALL || !step_read(bytes, count, &step))
+        return channel_request_hash(query.kind, query.client, bytes, count);
+
+    /* A stream's age and the node's status differ in each repetition of a step, so they are not hashed. */
+    uint64_t hash = channel_request_hash(step.has_request, query.client, step.path.at, step.path.count);
+    hash = channel_request_hash(hash, "", step.cursor.at, step.cursor.count);
+    return channel_request_hash(hash, "", step.request.at, step.request.count);
+}
+
+uint64_t channel_query_method(struct mailbox_record record)
+{
+    struct query_record query;
+    struct step step;
+    memcpy(&query, record.bytes, sizeof query);
+
+    const bool has_path =
+        query.kind == COMMAND_CALL && step_read(record.bytes + sizeof query, record.count - sizeof query, &step);
+    const struct lockstep_bytes path = has_path ? step.path : lockstep_text("");
+    return channel_request_hash(query.kind, "", path.at, path.count) | 1;
 }
 
 bool runner_hashes_differ(const struct runner_hashes *a, const struct runner_hashes *b)

@@ -39,6 +39,8 @@ enum {
     CHANNEL_HASH_SLOTS = 4,
     /* The kind that a skipped command has in the inbox; never in the log. Its `mark` is the struct machine_fault. */
     COMMAND_SKIPPED = 0xffff,
+    CHANNEL_FRAGILE_METHODS_MAX = 256,
+    QUERY_CODE_LATE = 16, /* the code beside EFULL if a query has not begun by half of its time */
 };
 
 /* The runner's configuration, which the node sets once for the runner's whole lifetime. */
@@ -211,12 +213,16 @@ struct channel_board {
     /* The fields of struct runner_call. */
     _Atomic uint64_t call, call_number, call_progress, call_index, call_position, call_is_tick, batch_position;
     _Atomic uint64_t suspect_session, suspect_seq, suspect_hash, suspect_method;
-    _Atomic log_position applied_position; /* stored before the command's answer is published */
+    /* Only while a query runs, for the case that it crashes. */
+    _Atomic uint64_t backlog_tag, backlog_hash; /* 1 + its tag, and its channel_query_hash(); 0 = it is not deferred */
+    _Atomic uint64_t interrupted_method;        /* its channel_query_method(); 0 = it was not interrupted */
+    _Atomic log_position applied_position;      /* stored before the command's answer is published */
     _Atomic uint64_t commands, repeated, skipped, command_time_ns;
 
     /* Only for a pinned reader, which sleeps here until it gets another query, or is told to exit. */
     struct park reader_park;
     _Atomic uint32_t is_unpinned;
+    _Atomic uint32_t was_long; /* only for a reader: its query of a fragile method has used up a time slice */
 
     _Atomic uint8_t abandoned[CHANNEL_TAGS_MAX]; /* written by the node; nobody waits for the query with this tag */
 };
@@ -235,8 +241,8 @@ enum record_type {
     RECORD_EVENT,       /* struct event_record, the name, then the content */
     RECORD_COMMAND,     /* of a skipped command: struct command_record, the payload, the client's name, the reply */
     RECORD_OUTCOME, /* struct outcome_record, the reply. Every position has either this record or a RECORD_COMMAND */
-    /* As RECORD_CHUNK, for a deferred query: a large step, or a query for a reader (H9). The query's tag is in
-     * the type, from bit RECORD_TAG_SHIFT on. The first such record takes the oldest open query out of the FIFO order,
+    /* As RECORD_CHUNK, for a deferred query: a large step, or a query that waits for its turn or for a reader (H9).
+     * The query's tag is in the type, from bit RECORD_TAG_SHIFT on. The first such record takes the oldest open query out of the FIFO order,
      * so a later RECORD_QUERIED answers the next query. An empty chunk does nothing else. */
     RECORD_DEFERRED_CHUNK,
     RECORD_DEFERRED_END, /* the last chunk, the whole reply, or an error */
@@ -264,9 +270,13 @@ struct state_begin {
 };
 
 struct query_record {
-    uint64_t kind;                         /* enum command_kind */
-    raft_index min_index;                  /* the query runs when this entry has been applied */
-    uint64_t tag;                          /* the query's place in channel_board.abandoned */
+    uint64_t kind;        /* enum command_kind */
+    raft_index min_index; /* the query runs when this entry has been applied */
+    uint64_t tag;         /* the query's place in channel_board.abandoned */
+    uint64_t caller;      /* queries with different callers take turns */
+    uint64_t deadline_ns; /* by runner_env.now_ns(); 0 = none */
+    /* 0, or the number of a "fragile" method: one that has crashed after an interruption, and gets no further one. */
+    uint32_t fragile_method;
     char client[COMMAND_CLIENT_BYTES_MAX]; /* "" = no name */
 };
 
@@ -337,6 +347,11 @@ bool channel_entry_is_unknown(uint16_t type);
  * others. */
 uint64_t channel_request_hash(uint64_t kind, const char *client, const uint8_t *bytes, size_t count);
 
+/* That hash for a RECORD_QUERY, and a hash of its method alone, which is never 0. A state machine's query() is one
+ * method. */
+uint64_t channel_query_hash(struct mailbox_record record);
+uint64_t channel_query_method(struct mailbox_record record);
+
 /* --- for the runner --- */
 
 /* Make inbox and queries read-only in this process. A write past the end of a payload would change the next command;
@@ -375,7 +390,7 @@ struct runner_answer {
      * command  those of sessions_judge() and sessions_judge_key(); EFULL: too many sessions;
      *          ESKIPPED: the body is a struct machine_fault
      * query    EINVAL: the state machine has no queries, or this query failed; EUNAVAILABLE: parked before min_index,
-     *          or abandoned; EFULL: no reader is available; EMACHINE: the reader has failed, and the body says how
+     *          or abandoned; EFULL: too late, or no reader can start; EMACHINE: the reader has failed, as the body says
      * outcome  those of a query and of a command. Without an error, position 0 = the command was not applied. */
     struct reply reply;
     bool is_deferred;  /* the answer belongs to the query with `tag`, which need not be the oldest one */

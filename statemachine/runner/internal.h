@@ -22,6 +22,7 @@
 #include "base/assert.h"
 #include "base/slice.h"
 #include "lockstep/errors.h"
+#include "statemachine/runner/query_queue.h"
 #include "statemachine/runner/runner.h"
 #include "statemachine/runner/spool.h"
 #include "statemachine/runner/step.h"
@@ -153,13 +154,23 @@ struct runner_profile {
     } slots[PROFILE_SLOTS];
 };
 
+/* Each use has its own readers, so that an export never makes a long query wait. */
+enum reader_use { READER_FOR_QUERY, READER_FOR_EXPORT, READER_USES };
+
 struct runner_readers {
     /* The current query, or else the last one. */
-    uint32_t tag;
+    struct mailbox_record record; /* valid while it runs */
+    uint32_t tag, fragile_method;
+    bool is_from_backlog;
     bool is_interrupted; /* should_return() has returned true, so the query's result is incomplete */
+    bool is_long;        /* its method is fragile, and it has used up a time slice */
     uint64_t began_ns, poll_count;
 
-    struct deferred_query *queries; /* a list, the oldest first */
+    bool was_short[CHANNEL_FRAGILE_METHODS_MAX + 1]; /* by fragile method: its last query ended within a time slice */
+
+    uint32_t count; /* of the queries that wait for a reader or have one */
+    struct query_queue waiting[READER_USES];
+    struct deferred_query *queries; /* a list of those that have one */
     struct deferred_query *starting;
     bool is_inside;        /* the runner is a reader, and runs the query `starting` */
     bool has_failed_start; /* the last reader could not be started, which was logged */
@@ -235,6 +246,8 @@ struct runner {
 
     struct runtime_check check;      /* for setup.checks_work; only for the state machine thread */
     struct runner_counting counting; /* for board->counts_wanted; likewise */
+    struct query_queue backlog;      /* likewise: the queries that take turns on that thread */
+    uint64_t queries_busy_ns;        /* likewise: the time that queries have taken since none could run */
     struct runner_readers readers;   /* only for the state machine thread */
 };
 
@@ -319,6 +332,9 @@ bool runner_answer_queries(struct runner *runner);
  * yet, and the node wakes this thread later. */
 bool runner_answer_deferred(struct runner *runner, uint32_t tag, const struct reply *reply, uint64_t query_ns);
 
+/* Reject the queries of this queue that were abandoned, or have not begun in time. */
+void runner_queries_sweep(struct runner *runner, struct query_queue *queue);
+
 /* Send the next chunk of the large response that was set aside, and return whether one was sent. */
 bool large_step_pass_chunk(struct runner *runner);
 
@@ -329,13 +345,16 @@ bool deferred_serve_some(struct runner *runner);
 /* `should_return` of runner->services. Any thread. */
 int runner_readers_should_return(void *context);
 
-/* Whether the current query, which lists rows, is a page of an export that a pinned reader must answer. It then
- * counts as interrupted before it has run. Also serves a request to unpin. */
-bool runner_readers_take_page(struct runner *runner, struct mailbox_record query);
+/* Whether the current query must start in a reader: a page of an export, or a query of a fragile method that was long
+ * the last time. It then counts as interrupted before it has run. Also serves a request to unpin. */
+bool runner_readers_take_query(struct runner *runner);
+
+/* The current query, whose method is fragile, has run to its end. */
+void runner_readers_end_fragile(struct runner *runner);
 
 /* Drop the result of the current query, which was interrupted, and queue the query for a reader. Returns the answer for
  * now: an empty chunk, or an error. */
-struct reply runner_readers_defer(struct runner *runner, struct mailbox_record query);
+struct reply runner_readers_defer(struct runner *runner);
 
 /* Pass on the output of readers, and start one if may_start. true = there is more to do immediately. */
 bool runner_readers_step(struct runner *runner, bool may_start);
@@ -396,8 +415,11 @@ void runner_profile_begin_method(struct runner *runner, const struct service_met
  * has detected, and `reply` is then the reason. */
 void runner_profile_answer(struct runner *runner, uint32_t kind, int32_t code, struct slice reply);
 
-/* Charge the time of the current query, which was interrupted, without counting a call. Returns its method's row. */
-uint32_t runner_profile_drop_call(struct runner *runner);
+/* Charge the time of the current query, which was interrupted, without counting a call. */
+void runner_profile_drop_call(struct runner *runner);
+
+/* The row of the method that a reader has run. */
+uint32_t runner_profile_row_of_reader(struct runner *runner, const struct channel *reader);
 
 /* Add all calls and reports in the channel of a reader that has ended to this row. */
 void runner_profile_merge(struct runner *runner, uint32_t row, struct channel *reader);

@@ -252,7 +252,7 @@ void runner_profile_answer(struct runner *runner, uint32_t kind, int32_t code, s
 
 /* --- queries that continue in a reader --- */
 
-uint32_t runner_profile_drop_call(struct runner *runner)
+void runner_profile_drop_call(struct runner *runner)
 {
     struct runner_profile *profile = &runner->profile;
     const uint32_t row = profile->running != 0 ? profile->running : PROFILE_ROW_UNNAMED + PROFILE_QUERY;
@@ -262,7 +262,15 @@ uint32_t runner_profile_drop_call(struct runner *runner)
     profile->span_ns = now_ns;
     profile->is_divided = false;
     profile_set_running(runner, 0);
-    return row;
+}
+
+uint32_t runner_profile_row_of_reader(struct runner *runner, const struct channel *reader)
+{
+    /* A reader begins with the fixed rows. Its table is untrusted, so check a copy of the key. */
+    const struct profile_key key = reader->profile->rows[PROFILE_FIXED_ROWS].key;
+    if (!profile_key_is_valid(&key)) return PROFILE_ROW_UNNAMED + PROFILE_QUERY;
+
+    return profile_find_row(runner, key.kind, "", key.name);
 }
 
 /* Count calls that have run elsewhere, and so belong to no span. */
@@ -324,6 +332,9 @@ void runner_profile_end_call(void *context, int32_t code, const char *why, size_
 {
     struct runner *runner = context;
     if (!profile_is_in_call(runner)) return;
+
+    /* A fault after an interruption is dropped with the result (H9). */
+    if (runner_in_query == runner && runner->readers.is_interrupted) return;
 
     runner->profile.is_divided = true;
     profile_count_call(runner, profile_outcome_of(code), slice_of_bytes(why, why != NULL ? why_bytes : 0));

@@ -1,11 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* queries.c - runs the queries that the node has queued, and publishes their answers.
  *
- * Queries run in the order of the mailbox `queries`, between two runs of commands, and never within an entry (H1). A
- * plain query is answered here, and calls.c runs the call of a service. Later queries overtake only a "deferred" query:
- * one that continues in a reader (readers.c), or whose response is large.
+ * Queries run between two runs of commands, and never within an entry (H1). A plain query is answered here, and calls.c
+ * runs the call of a service.
  *
- * Thread: the state machine thread. Owns: the runner's end of the mailbox `queries`. */
+ * While the thread keeps up, queries run in place, in the order of the mailbox `queries`. Once it has been busy with
+ * them for RUN_NS, they move to the "backlog" until that is empty again. There callers take turns, and a query that
+ * cannot begin in time is rejected.
+ *
+ * The node expects answers in order, except those of "deferred" queries: the ones in the backlog, those that continue
+ * in a reader (readers.c), and those whose response is large.
+ *
+ * Thread: the state machine thread. Owns: the runner's end of the mailbox `queries`, and the backlog. */
 #include <string.h>
 
 #include "proto/api/pb.h"
@@ -107,50 +113,137 @@ static uint32_t deferred_record_type(uint32_t tag, const struct reply *reply)
     return (reply->is_partial ? RECORD_DEFERRED_CHUNK : RECORD_DEFERRED_END) | tag << RECORD_TAG_SHIFT;
 }
 
-/* Take the oldest query from the queue and run it. Returns false if there is none, or if it must wait for more
- * entries to be applied or for space in `answers`.
- *
- * *ret_place is the space that was claimed for the answer. A plain query leaves its result in *ret. A service call
- * leaves its output in runner->step instead, for the caller to send in chunks. */
-static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct reply *ret, uint64_t *ret_began_ns)
+/* Whether a query need not wait for further entries. A parked runner will never reach min_index, so the query fails
+ * instead of blocking the queue. */
+static bool query_is_due(const struct runner *runner, const struct query_record *query)
 {
-    struct mailbox_record record;
-    struct query_record query;
-    if (!mailbox_peek(&runner->channel.queries, &record)) return false;
-    memcpy(&query, record.bytes, sizeof query);
+    return query->min_index <= runner->base.index || runner->parked;
+}
 
-    /* A parked runner will never reach min_index, so the query fails instead of blocking the queue. */
-    bool reached = query.min_index <= runner->base.index;
-    if (is_within_entry(runner) || (!reached && !runner->parked)) return false;
+/* Run the query in readers.record, whose head is `query`. A plain query leaves its result in *ret, and its reply at
+ * `place`. A service call leaves its output in runner->step instead, for the caller to send in chunks. */
+static void query_execute(struct runner *runner, const struct query_record *query, uint8_t *place, struct reply *ret)
+{
+    struct runner_readers *readers = &runner->readers;
+    const uint8_t *bytes = readers->record.bytes + sizeof *query;
+    const size_t count = readers->record.count - sizeof *query;
+
+    readers->began_ns = runner->profile.span_ns; /* the end of the previous query, which saves reading the clock */
+    readers->tag = query->tag % CHANNEL_TAGS_MAX;
+    readers->fragile_method = query->fragile_method % (CHANNEL_FRAGILE_METHODS_MAX + 1);
+    readers->poll_count = 0;
+    readers->is_interrupted = readers->is_long = false;
+
+    /* Do not spend time on a query that the client has already abandoned. */
+    if (query->min_index > runner->base.index || runner->board->abandoned[readers->tag]) {
+        ret->error = LOCKSTEP_EUNAVAILABLE;
+        return;
+    }
+
+    runner_in_query = runner;
+    if ((query->kind == KIND_LIST_ROWS || readers->fragile_method != 0) && runner_readers_take_query(runner))
+        readers->is_interrupted = true;
+    else if (query->kind == COMMAND_CALL)
+        runner_step_run(runner, query->client, bytes, count);
+    else
+        run_query(runner, query, bytes, count, place, ret);
+    runner_in_query = NULL;
+
+    if (readers->is_interrupted)
+        *ret = runner_readers_defer(runner);
+    else if (readers->fragile_method != 0)
+        runner_readers_end_fragile(runner);
+}
+
+/* --- the backlog --- */
+
+/* Move the queries that are due from the mailbox to the backlog. An empty chunk tells the node of each. */
+static void backlog_fill(struct runner *runner, uint64_t now_ns)
+{
+    struct mailbox *queries = &runner->channel.queries;
+    for (struct mailbox_record record; mailbox_peek(queries, &record); mailbox_pass(queries)) {
+        struct query_record query;
+        memcpy(&query, record.bytes, sizeof query);
+        if (!query_is_due(runner, &query)) break;
+
+        uint8_t *place = mailbox_claim(&runner->channel.answers, sizeof(struct answer_record));
+        if (place == NULL) break;
+
+        const bool is_added = query_queue_add(&runner->backlog, record, now_ns);
+        const struct reply reply = {.error = is_added ? 0 : LOCKSTEP_EFULL, .is_partial = is_added};
+        push_answer(runner, deferred_record_type(query.tag % CHANNEL_TAGS_MAX, &reply),
+                    answer_write(place, &reply, NULL));
+    }
+
+    if (mailbox_release(queries)) runner->unannounced++;
+}
+
+/* Run the query of the caller whose turn it is. */
+static void backlog_run_next(struct runner *runner, uint8_t *place, struct reply *ret)
+{
+    struct queued_query *queued = query_queue_next(&runner->backlog);
+    const uint64_t began_ns = runner->profile.span_ns;
+    struct query_record query;
+    memcpy(&query, queued->record, sizeof query);
+    runner->readers.record = queued_query_record(queued);
+
+    /* The node has released the query's bytes, and does not know the order here. */
+    board_set(&runner->board->backlog_hash, channel_query_hash(runner->readers.record));
+    board_set(&runner->board->backlog_tag, 1 + (uint64_t)queued->tag);
+    query_execute(runner, &query, place, ret);
+    board_set(&runner->board->backlog_tag, 0);
+
+    query_queue_remove(&runner->backlog, queued, runner_clock_ns(runner) - began_ns);
+}
+
+/* Answer a waiting query that is no longer worth running. Returns whether it was answered. */
+static bool queued_query_reject(void *context, const struct queued_query *query, uint64_t now_ns)
+{
+    static const struct reply abandoned = {.error = LOCKSTEP_EUNAVAILABLE};
+    static const struct reply late = {.error = LOCKSTEP_EFULL, .code = QUERY_CODE_LATE};
+    struct runner *runner = context;
+
+    if (runner->board->abandoned[query->tag]) return runner_answer_deferred(runner, query->tag, &abandoned, 0);
+    return now_ns > query->begin_by_ns && runner_answer_deferred(runner, query->tag, &late, 0);
+}
+
+void runner_queries_sweep(struct runner *runner, struct query_queue *queue)
+{
+    if (queue->count > 0) query_queue_sweep(queue, runner_clock_ns(runner), queued_query_reject, runner);
+}
+
+/* --- answering --- */
+
+/* Run the next query: of the backlog if there is one, and otherwise of the mailbox. Returns false if there is none, or
+ * if it must wait for more entries to be applied or for space in `answers`.
+ * *ret_place is the space that was claimed for the answer. */
+static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct reply *ret)
+{
+    struct runner_readers *readers = &runner->readers;
+    struct query_record query;
+
+    readers->is_from_backlog = runner->backlog.count > 0;
+    if (!readers->is_from_backlog) {
+        if (!mailbox_peek(&runner->channel.queries, &readers->record)) return false;
+        memcpy(&query, readers->record.bytes, sizeof query);
+        if (!query_is_due(runner, &query)) return false;
+    }
+
+    if (is_within_entry(runner)) return false;
     *ret_place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
     if (*ret_place == NULL) return false;
 
-    *ret_began_ns = runner->profile.span_ns; /* the end of the previous query, which saves reading the clock */
-    runner->readers.began_ns = *ret_began_ns;
-    runner->readers.tag = query.tag % CHANNEL_TAGS_MAX;
-    runner->readers.poll_count = 0;
-    runner->readers.is_interrupted = false;
-    runner_in_query = runner;
-
-    /* Do not spend time on a query that the client has already abandoned. */
-    if (!reached || runner->board->abandoned[query.tag % CHANNEL_TAGS_MAX])
-        ret->error = LOCKSTEP_EUNAVAILABLE;
-    else if (query.kind == KIND_LIST_ROWS && runner_readers_take_page(runner, record))
-        runner->readers.is_interrupted = true;
-    else if (query.kind == COMMAND_CALL)
-        runner_step_run(runner, query.client, record.bytes + sizeof query, record.count - sizeof query);
-    else
-        run_query(runner, &query, record.bytes + sizeof query, record.count - sizeof query, *ret_place, ret);
-
-    runner_in_query = NULL;
-    if (runner->readers.is_interrupted) *ret = runner_readers_defer(runner, record);
-
-    mailbox_pass(&runner->channel.queries);
-    (void)mailbox_release(&runner->channel.queries); /* the answer wakes the node anyway */
+    if (readers->is_from_backlog) {
+        backlog_run_next(runner, *ret_place, ret);
+    } else {
+        query_execute(runner, &query, *ret_place, ret);
+        mailbox_pass(&runner->channel.queries);
+        (void)mailbox_release(&runner->channel.queries); /* the answer wakes the node anyway */
+    }
     return true;
 }
 
-/* Publish one record in `answers`: the next chunk of a pending service call, or else the answer to the oldest query.
+/* Publish one record in `answers`: the next chunk of a pending service call, or else the answer to the next query.
  * Returns false if nothing can be published now. */
 static bool query_publish_next(struct runner *runner)
 {
@@ -161,22 +254,26 @@ static bool query_publish_next(struct runner *runner)
 
     if (runner->step.is_pending)
         place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
-    else if (!query_take_next(runner, &place, &reply, &began_ns))
+    else if (query_take_next(runner, &place, &reply))
+        began_ns = runner->readers.began_ns;
+    else
         return false;
 
     /* A query that has met an unreadable SSTable has a wrong result. */
     if (place == NULL || runner->stopped) return false;
 
-    uint32_t type = RECORD_QUERIED;
+    bool is_deferred = runner->readers.is_from_backlog;
     if (runner->step.is_pending) {
         runner_step_take_chunk(&runner->step, place + sizeof(struct answer_record), &reply);
         board_count(&runner->board->queries_run);
-        if (reply.is_partial)
-            type = runner_step_set_aside(runner) ? deferred_record_type(runner->readers.tag, &reply) : RECORD_CHUNK;
+        if (reply.is_partial) is_deferred |= runner_step_set_aside(runner);
     } else if (reply.is_partial) { /* the query waits for a reader, which will report the duration */
-        type = deferred_record_type(runner->readers.tag, &reply);
+        is_deferred = true;
         began_ns = 0;
     }
+
+    uint32_t type = reply.is_partial ? RECORD_CHUNK : RECORD_QUERIED;
+    if (is_deferred) type = deferred_record_type(runner->readers.tag, &reply);
 
     size_t bytes = answer_write(place, &reply, NULL);
     const uint64_t now_ns = runner_clock_ns(runner);
@@ -221,17 +318,33 @@ bool large_step_pass_chunk(struct runner *runner)
     return true;
 }
 
+/* Prepare the backlog for a step that begins now. A pending step may be the node's oldest open query, which no later one
+ * may overtake. */
+static void backlog_prepare(struct runner *runner, uint64_t now_ns)
+{
+    if (runner->step.is_pending || runner->board->paused_index != 0 || runner->readers.is_inside) return;
+
+    backlog_fill(runner, now_ns);
+    runner_queries_sweep(runner, &runner->backlog);
+}
+
 /* Queries and commands share this thread, so without the limits a stream of slow queries would starve commands. */
 bool runner_answer_queries(struct runner *runner)
 {
     const uint64_t began_ns = runner_clock_ns(runner);
     runner_profile_resume(runner, true, began_ns);
+    if (runner->queries_busy_ns >= RUN_NS || runner->backlog.count > 0) backlog_prepare(runner, began_ns);
 
     for (unsigned count = 1; query_publish_next(runner); count++) {
-        if (runner->readers.is_interrupted) return true;
-        if (count == QUERIES_A_STEP_MAX || runner->step.is_pending || runner->profile.span_ns - began_ns >= RUN_NS)
+        const uint64_t spent_ns = runner->profile.span_ns - began_ns;
+        if (runner->readers.is_interrupted || runner->step.is_pending || count == QUERIES_A_STEP_MAX ||
+            spent_ns >= RUN_NS) {
+            runner->queries_busy_ns += spent_ns;
             return true;
+        }
     }
+
+    runner->queries_busy_ns = 0;
     return false;
 }
 

@@ -4,8 +4,8 @@
  * fork() gives a reader the memtable, the mapped SSTables and the plugin's static variables as they are between two
  * entries. The kernel copies a page when either process changes it, and keeps a deleted SSTable while it is mapped.
  *
- * A confined runner cannot signal another process. So a reader ends itself: after its last query, at its alarm, or
- * with its parent. The node kills whatever is left of the process group (X12). */
+ * A confined runner cannot signal another process. So a reader ends itself: after its last query, when the caller
+ * has left, at its alarm, or with its parent. The node kills whatever is left of the process group (X12). */
 #include "statemachine/runner/reader_process.h"
 
 #include <errno.h>
@@ -55,7 +55,7 @@ static bool reader_process_should_defer(void *context, uint64_t began_ns, uint64
         readers->has_baseline = false;
     }
 
-    const uint64_t now_ns = clock_read_ns(CLOCK_MONOTONIC);
+    const uint64_t now_ns = clock_read_ns(CLOCK_BOOTTIME);
     if (now_ns < readers->check_ns) return false;
 
     const struct thread_usage usage = thread_usage_read();
@@ -89,6 +89,12 @@ static void reader_process_set_alarm(uint64_t timeout_ns)
 _Noreturn static void reader_process_exit(int status)
 {
     for (;;) (void)syscall(SYS_exit_group, status);
+}
+
+static void reader_process_abandon(void *context)
+{
+    (void)context;
+    reader_process_exit(0);
 }
 
 _Noreturn static void reader_process_main(const struct reader_processes *readers, struct runner *runner, pid_t parent)
@@ -143,7 +149,7 @@ static int reader_process_start(void *context, struct runner *runner)
     /* A fork takes longer the more memory there is. It is only worthwhile for a query that takes longer still. */
     const uint64_t fork_ns = clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - before_ns;
     readers->slice_ns = MAX(READER_SLICE_NS_MIN, 2 * fork_ns);
-    readers->queried_ns = clock_read_ns(CLOCK_MONOTONIC);
+    readers->queried_ns = clock_read_ns(CLOCK_BOOTTIME);
     return result;
 }
 
@@ -167,12 +173,12 @@ static bool reader_process_has_ended(void *context, int reader, struct machine_f
 static void reader_process_on_resume(void *context)
 {
     struct reader_processes *readers = context;
-    readers->queried_ns = clock_read_ns(CLOCK_MONOTONIC);
+    readers->queried_ns = clock_read_ns(CLOCK_BOOTTIME);
 }
 
 uint64_t reader_processes_poll_ns(const struct reader_processes *readers)
 {
-    const uint64_t age_ns = clock_read_ns(CLOCK_MONOTONIC) - readers->queried_ns;
+    const uint64_t age_ns = clock_read_ns(CLOCK_BOOTTIME) - readers->queried_ns;
     return MIN(MAX(age_ns / POLL_DIVISOR, POLL_NS_MIN), POLL_NS_MAX);
 }
 
@@ -190,7 +196,7 @@ void reader_processes_open(struct reader_processes *readers, uint64_t timeout_ns
 {
     *readers = (struct reader_processes){
         .ops = {readers, reader_process_should_defer, reader_process_start, reader_process_has_ended,
-                reader_process_on_resume},
+                reader_process_on_resume, reader_process_abandon},
         .timeout_ns = timeout_ns,
         .slice_ns = READER_SLICE_NS_MIN,
         .oom_score_fd = open("/proc/self/oom_score_adj", O_RDWR | O_CLOEXEC),

@@ -5,8 +5,11 @@
  * "interrupted": it returns early, and its result is dropped. The query is then "deferred". It leaves the order of the
  * queries, and runs again from the start in a "reader", which is a copy of the process as it is between two entries.
  *
- *   interrupted ─> WAITING ── a reader is free ─> RUNNING ── the reader has ended ─> ENDED ─> passed to the node
- *                     └── abandoned, or no reader can start ─────────────────────────┘
+ *   interrupted ─> waiting ── its caller's turn ─> RUNNING ── the reader has ended ─> ENDED ─> passed to the node
+ *                     └── abandoned, or too late ─> rejected
+ *
+ * A query of a "fragile" method has crashed after an interruption, so the method gets no further one. Its query starts
+ * in a reader if the previous one was long, and otherwise runs to its end on the state machine thread.
  *
  * The pages of an export must show one state. So they carry a "pin", and all go to the reader that was started for the
  * first page. Between two pages that reader is IDLE. A page whose reader is gone runs like any other query, and the
@@ -31,7 +34,7 @@
 
 #define PIN_IDLE_NS UINT64_C(10000000000) /* an export that asks for no page for this long has been abandoned */
 
-enum deferred_state { DEFERRED_WAITING, DEFERRED_RUNNING, DEFERRED_IDLE, DEFERRED_ENDED };
+enum deferred_state { DEFERRED_RUNNING, DEFERRED_IDLE, DEFERRED_ENDED };
 
 /* The parts of a runner that a reader replaces. */
 struct runner_view {
@@ -39,25 +42,26 @@ struct runner_view {
     struct channel channel;
     struct runner_profile profile;
     struct step_run step;
+    struct query_queue backlog;
+    struct runner_readers readers;
 };
 
+/* A query that has a reader. */
 struct deferred_query {
     struct deferred_query *next;
     enum deferred_state state;
-    uint32_t tag;
-    uint32_t profile_row; /* of the method, as the first attempt has named it */
-    int error;            /* the answer if the reader gives none */
-    uint64_t pin;         /* of an export; 0 = the reader answers one query */
-    uint64_t idle_ns;     /* when the state became IDLE */
+    enum reader_use use;
+    uint64_t caller;
+    uint32_t tag, fragile_method;
+    int error;        /* the answer if the reader gives none */
+    uint64_t pin;     /* of an export; 0 = the reader answers one query */
+    uint64_t idle_ns; /* when the state became IDLE */
 
     int reader;             /* from reader_ops.start() */
     struct channel channel; /* the reader's; its board is NULL if there is none */
     size_t channel_bytes;
     struct machine_fault fault; /* how the reader has ended */
     struct runner_view outer;   /* only in the reader: for runner_reader_leave() */
-
-    uint32_t record_bytes;
-    uint8_t record[]; /* the RECORD_QUERY */
 };
 
 static void deferred_free(struct deferred_query *query)
@@ -97,20 +101,22 @@ static void pin_release(struct deferred_query *query)
     park_wake(&query->channel.board->reader_park);
 }
 
-bool runner_readers_take_page(struct runner *runner, struct mailbox_record record)
+/* The pin for which a query needs a reader of its own; 0 = it is not the first page of an export. */
+static uint64_t pin_of_first_page(const struct runner *runner, struct mailbox_record record)
 {
     const struct pb_list_rows_request request = pin_read_request(runner, record);
-    if (request.pin == 0 || runner->readers.is_inside) return false;
+    return request.after.size == 0 && !request.unpin ? request.pin : 0;
+}
+
+/* Whether the current query is a page that a pinned reader must answer. Also serves a request to unpin. */
+static bool pin_takes_page(struct runner *runner)
+{
+    const struct pb_list_rows_request request = pin_read_request(runner, runner->readers.record);
+    if (request.pin == 0) return false;
 
     struct deferred_query *pinned = pin_find(runner, request.pin);
     if (pinned != NULL && request.unpin) pin_release(pinned);
-    if (request.unpin || (pinned == NULL && request.after.size > 0)) return false;
-
-    /* The reader's work counts for the method that is named here. */
-    runner_enter(runner, CALL_QUERY);
-    runner_profile_name_call(runner, "", pb_method_of(KIND_LIST_ROWS)->path);
-    runner_enter(runner, CALL_NONE);
-    return true;
+    return !request.unpin && (pinned != NULL || request.after.size == 0);
 }
 
 /* Give the current query to an idle reader, and return the answer for now. */
@@ -142,40 +148,52 @@ int runner_readers_should_return(void *context)
     if (runner_in_query != runner || ops == NULL) return false;
     if (readers->is_interrupted) return true;
 
-    if (readers->is_inside)
-        readers->is_interrupted = runner->board->abandoned[readers->tag];
-    else
-        readers->is_interrupted = ops->should_defer(ops->context, readers->began_ns, ++readers->poll_count);
-    return readers->is_interrupted;
+    if (readers->is_inside && runner->board->abandoned[readers->tag]) ops->exit(ops->context);
+
+    if (readers->fragile_method != 0) {
+        if (!readers->is_long)
+            readers->is_long = ops->should_defer(ops->context, readers->began_ns, ++readers->poll_count);
+        return false;
+    }
+    if (readers->is_inside || !ops->should_defer(ops->context, readers->began_ns, ++readers->poll_count)) return false;
+
+    board_set(&runner->board->interrupted_method, channel_query_method(readers->record));
+    readers->is_interrupted = true;
+    return true;
 }
 
-struct reply runner_readers_defer(struct runner *runner, struct mailbox_record record)
+bool runner_readers_take_query(struct runner *runner)
+{
+    const struct runner_readers *readers = &runner->readers;
+    if (readers->is_inside || runner->env.readers == NULL) return false;
+
+    return pin_takes_page(runner) || (readers->fragile_method != 0 && !readers->was_short[readers->fragile_method]);
+}
+
+void runner_readers_end_fragile(struct runner *runner)
 {
     struct runner_readers *readers = &runner->readers;
-    const uint32_t profile_row = runner_profile_drop_call(runner);
+    if (readers->is_inside)
+        runner->board->was_long = readers->is_long;
+    else
+        readers->was_short[readers->fragile_method] = !readers->is_long;
+}
+
+struct reply runner_readers_defer(struct runner *runner)
+{
+    struct runner_readers *readers = &runner->readers;
+    board_set(&runner->board->interrupted_method, 0);
+    runner_profile_drop_call(runner);
     runner_step_drop(&runner->step);
 
-    /* A reader is interrupted only if nobody waits for its answer. */
-    if (readers->is_inside) return (struct reply){.error = LOCKSTEP_EUNAVAILABLE};
+    struct deferred_query *pinned = pin_find(runner, pin_read_request(runner, readers->record).pin);
+    if (pinned != NULL) return pin_resume(runner, pinned, readers->record);
 
-    const struct pb_list_rows_request request = pin_read_request(runner, record);
-    struct deferred_query *pinned = pin_find(runner, request.pin);
-    if (pinned != NULL) return pin_resume(runner, pinned, record);
+    const enum reader_use use = pin_of_first_page(runner, readers->record) != 0 ? READER_FOR_EXPORT : READER_FOR_QUERY;
+    if (!query_queue_add(&readers->waiting[use], readers->record, runner_clock_ns(runner)))
+        return (struct reply){.error = LOCKSTEP_EFULL};
 
-    unsigned count = 0;
-    struct deferred_query **end = &readers->queries;
-    for (; *end != NULL; end = &(*end)->next) count++;
-    if (count == RUNNER_READERS_MAX + RUNNER_WAITING_QUERIES_MAX) return (struct reply){.error = LOCKSTEP_EFULL};
-
-    struct deferred_query *query = calloc(1, sizeof *query + record.count);
-    if (query == NULL) return (struct reply){.error = LOCKSTEP_EFULL};
-
-    query->tag = readers->tag;
-    query->profile_row = profile_row;
-    query->pin = request.after.size == 0 && !request.unpin ? request.pin : 0;
-    query->record_bytes = record.count;
-    memcpy(query->record, record.bytes, record.count);
-    *end = query;
+    readers->count++;
     return (struct reply){.is_partial = true};
 }
 
@@ -194,8 +212,10 @@ static void reader_wake_no_thread(void *context, enum runner_thread thread)
 void runner_reader_enter(struct runner *runner)
 {
     struct deferred_query *query = runner->readers.starting;
-    query->outer = (struct runner_view){runner->env, runner->channel, runner->profile, runner->step};
+    query->outer = (struct runner_view){runner->env,  runner->channel, runner->profile,
+                                        runner->step, runner->backlog, runner->readers};
     runner->readers.is_inside = true;
+    runner->backlog = (struct query_queue){0};
 
     runner->channel = channel_at(query->channel.board, &query->channel.board->setup);
     runner->board = runner->channel.board;
@@ -244,10 +264,11 @@ void runner_reader_leave(struct runner *runner)
     runner->board = outer->channel.board;
     runner->profile = outer->profile;
     runner->step = outer->step;
+    runner->backlog = outer->backlog;
+    runner->readers = outer->readers;
 
     /* A fault is on the reader's board, where deferred_end() finds it. */
     runner->stopped = false;
-    runner->readers.is_inside = runner->readers.is_interrupted = false;
     runner_in_query = NULL;
 }
 
@@ -255,10 +276,11 @@ void runner_reader_leave(struct runner *runner)
 
 /* Map the reader's channel, and put the query into it. The queue `answers` has space for the whole answer, so a reader
  * never waits; only the pages that it writes take memory. Returns 0 or a negative errno. */
-static int deferred_open_channel(struct runner *runner, struct deferred_query *query)
+static int deferred_open_channel(struct runner *runner, struct deferred_query *query, const struct queued_query *queued)
 {
     struct query_record record;
-    memcpy(&record, query->record, sizeof record);
+    memcpy(&record, queued->record, sizeof record);
+    query->fragile_method = record.fragile_method % (CHANNEL_FRAGILE_METHODS_MAX + 1);
 
     const struct runner_setup setup = {.queries_bytes = runner->setup.queries_bytes,
                                        .replies_bytes = record.kind == COMMAND_CALL ? 2 * LOCKSTEP_STEP_BYTES_MAX
@@ -274,7 +296,7 @@ static int deferred_open_channel(struct runner *runner, struct deferred_query *q
     query->channel.board->applied_position = runner->board->applied_position;
 
     /* The record has come through a mailbox of the same size. */
-    const bool fits = mailbox_put(&query->channel.queries, RECORD_QUERY, query->record, query->record_bytes);
+    const bool fits = mailbox_put(&query->channel.queries, RECORD_QUERY, queued->record, queued->record_bytes);
     lk_assert(fits);
     return 0;
 }
@@ -285,13 +307,13 @@ static void deferred_fail(struct deferred_query *query, int error)
     query->error = error;
 }
 
-static void deferred_start(struct runner *runner, struct deferred_query *query)
+static void deferred_start(struct runner *runner, struct deferred_query *query, const struct queued_query *queued)
 {
     struct runner_readers *readers = &runner->readers;
     const struct reader_ops *ops = runner->env.readers;
 
     readers->starting = query;
-    int rc = deferred_open_channel(runner, query);
+    int rc = deferred_open_channel(runner, query, queued);
     if (rc == 0) rc = ops->start(ops->context, runner);
     readers->starting = NULL;
 
@@ -303,6 +325,7 @@ static void deferred_start(struct runner *runner, struct deferred_query *query)
     readers->has_failed_start = rc < 0;
     if (rc < 0) {
         deferred_fail(query, LOCKSTEP_EFULL);
+        readers->was_short[query->fragile_method] = true; /* or else its short queries would fail, too */
         return;
     }
 
@@ -310,6 +333,50 @@ static void deferred_start(struct runner *runner, struct deferred_query *query)
     (void)madvise(query->channel.board, query->channel_bytes, MADV_DONTFORK);
     query->state = DEFERRED_RUNNING;
     query->reader = rc;
+}
+
+/* The waiting query that gets the next reader for this use; NULL = none may start. The caller with the fewest readers
+ * goes first. A query counts until its answer has been passed on, which bounds the memory of large responses. */
+static struct queued_query *readers_choose_query(const struct runner_readers *readers, enum reader_use use)
+{
+    const struct query_caller *chosen = NULL;
+    unsigned fewest = RUNNER_CALLER_READERS_MAX;
+
+    for (const struct query_caller *caller = TAILQ_FIRST(&readers->waiting[use].callers); caller != NULL && fewest > 0;
+         caller = TAILQ_NEXT(caller, link)) {
+        unsigned all = 0, own = 0;
+        for (const struct deferred_query *query = readers->queries; query != NULL; query = query->next) {
+            all += query->use == use;
+            own += query->use == use && query->caller == caller->id;
+        }
+        if (all == RUNNER_READERS_MAX) return NULL;
+        if (own >= fewest) continue;
+
+        chosen = caller;
+        fewest = own;
+    }
+    return chosen != NULL ? TAILQ_FIRST(&chosen->queries) : NULL;
+}
+
+/* Give a reader to a query that waits for this use. Returns whether there was one. */
+static bool readers_start_next(struct runner *runner, enum reader_use use)
+{
+    struct runner_readers *readers = &runner->readers;
+    struct queued_query *queued = readers_choose_query(readers, use);
+    struct deferred_query *query = queued != NULL ? calloc(1, sizeof *query) : NULL;
+    if (query == NULL) return false;
+
+    query->use = use;
+    query->caller = queued->caller->id;
+    query->tag = queued->tag;
+    query->pin = pin_of_first_page(runner, queued_query_record(queued));
+    deferred_start(runner, query, queued);
+    query_queue_remove(&readers->waiting[use], queued, QUERY_TURN_NS);
+
+    struct deferred_query **end = &readers->queries;
+    while (*end != NULL) end = &(*end)->next;
+    *end = query;
+    return true;
 }
 
 /* --- the output of a reader --- */
@@ -336,7 +403,11 @@ static void deferred_end(struct runner *runner, struct deferred_query *query)
 {
     const struct channel_board *board = query->channel.board;
     deferred_fail(query, LOCKSTEP_EMACHINE);
-    runner_profile_merge(runner, query->profile_row, &query->channel);
+    runner_profile_merge(runner, runner_profile_row_of_reader(runner, &query->channel), &query->channel);
+
+    const bool was_abandoned = board->abandoned[query->tag] && query->fault.cause == CAUSE_EXIT;
+    if (was_abandoned) query->error = LOCKSTEP_EUNAVAILABLE;
+    if (board->queries_run > 0) runner->readers.was_short[query->fragile_method] = !board->was_long;
 
     /* Commands read the same files, so the replica needs the repair that the node begins for this fault (DK20). */
     const bool has_failed = (board->flags & RUNNER_FAILED) != 0;
@@ -372,7 +443,7 @@ static bool deferred_pass_crash(struct runner *runner, struct deferred_query *qu
     if (!runner_answer_deferred(runner, query->tag, &reply, 0)) return false;
 
     const struct backtrace backtrace = channel_backtrace(board, &runner->setup.file, query->fault.cause);
-    runner_profile_add_crash(runner, query->profile_row, &backtrace, why.text);
+    runner_profile_add_crash(runner, runner_profile_row_of_reader(runner, &query->channel), &backtrace, why.text);
     runner_log(runner, "a long query has failed, and commands continue: %s", why.text);
     return true;
 }
@@ -438,40 +509,38 @@ static bool deferred_advance(struct runner *runner, struct deferred_query *query
 
 bool runner_readers_step(struct runner *runner, bool may_start)
 {
-    unsigned query_channels = 0, export_channels = 0; /* an export must not make long queries wait */
+    struct runner_readers *readers = &runner->readers;
     bool more = false;
 
-    /* Queries start in order, so all that have a channel come before the first one that waits. A query counts until its
-     * answer has been passed on, which bounds the memory of large responses. */
-    for (struct deferred_query **link = &runner->readers.queries; *link != NULL;) {
+    /* Commands run between two forks. */
+    for (enum reader_use use = 0; use < READER_USES; use++) {
+        runner_queries_sweep(runner, &readers->waiting[use]);
+        if (may_start && !more) more = readers_start_next(runner, use);
+    }
+
+    readers->count = 0;
+    for (struct deferred_query **link = &readers->queries; *link != NULL;) {
         struct deferred_query *query = *link;
-        unsigned *channel_count = query->pin != 0 ? &export_channels : &query_channels;
-        if (query->state == DEFERRED_WAITING && runner->board->abandoned[query->tag])
-            deferred_fail(query, LOCKSTEP_EUNAVAILABLE);
-
-        if (query->state == DEFERRED_WAITING && may_start && *channel_count < RUNNER_READERS_MAX) {
-            deferred_start(runner, query);
-            may_start = false; /* commands run between two forks */
-            more = true;
-        }
-
         const bool is_over = deferred_advance(runner, query, &more);
         if (runner->stopped) return false;
 
         if (is_over) {
             *link = query->next;
             deferred_free(query);
+            more = true; /* a query may wait for this reader */
         } else {
-            *channel_count += query->channel.board != NULL;
+            readers->count++;
             link = &query->next;
         }
     }
+
+    for (enum reader_use use = 0; use < READER_USES; use++) readers->count += readers->waiting[use].count;
     return more;
 }
 
 bool runner_has_readers(const struct runner *runner)
 {
-    return runner->readers.queries != NULL && !runner->stopped;
+    return runner->readers.count > 0 && !runner->stopped;
 }
 
 void runner_readers_close(struct runner *runner)
@@ -484,4 +553,5 @@ void runner_readers_close(struct runner *runner)
         runner->readers.queries = query->next;
         deferred_free(query);
     }
+    for (enum reader_use use = 0; use < READER_USES; use++) query_queue_close(&runner->readers.waiting[use]);
 }

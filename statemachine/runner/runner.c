@@ -830,7 +830,7 @@ bool runner_work(struct runner *runner)
     if (runner->stopped) return false;
 
     /* This comes before the queries, so that commands run between a query's time slice and its fork. */
-    if (runner->readers.queries != NULL) more |= deferred_serve_some(runner);
+    if (runner->readers.count > 0) more |= deferred_serve_some(runner);
     if (runner->stopped) return false;
 
     runner_memtable_publish(runner);
@@ -930,6 +930,7 @@ void runner_close(struct runner *runner)
     map_close(runner->map);
     runner_calls_close(runner);
     runner_readers_close(runner);
+    query_queue_close(&runner->backlog);
     sessions_close(runner->sessions);
     pthread_mutex_destroy(&runner->lines_lock);
     free(runner);

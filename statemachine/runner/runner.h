@@ -34,11 +34,15 @@ struct reader_ops {
     /* A pinned reader has got another query, so its answer is due soon. NULL = a reader cannot run beside the runner,
      * and so pins are ignored. */
     void (*on_resume)(void *context);
+
+    /* In a reader that runs beside the runner: exit immediately, because nobody waits for the answer. */
+    void (*exit)(void *context);
 };
 
+/* Long queries and exports each have so many readers. */
 enum {
-    RUNNER_READERS_MAX = 2,          /* for long queries; exports have as many pinned readers besides */
-    RUNNER_WAITING_QUERIES_MAX = 64, /* further queries that need a reader fail with EFULL */
+    RUNNER_CALLER_READERS_MAX = 2, /* for one caller */
+    RUNNER_READERS_MAX = 8,        /* for all callers together */
 };
 
 /* Services of the hosting process. Both threads call these functions, unless noted otherwise. */

@@ -3,7 +3,8 @@
  * where a query does not scan the map.
  *   Commands  open COUNT · move FROM TO CENTS · fork (a process that outlasts the test)
  *   Queries   audit [ANY] (the sum, the number of accounts, and the number of moves) · moves · block (for 300 ms,
- *             without polling) · wait (until the client leaves) · crash and hang (both after polling for a while) */
+ *             without polling) · wait (until the client leaves) · crash and hang (both after polling for a while) ·
+ *             trap · trusting and patient (they count the accounts, and crash or hang if the loop ends early) */
 #include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
@@ -77,10 +78,27 @@ static int bank_audit(struct lockstep_state *state)
     return lockstep_printf(state, "%ld %ld %ld", sum, count, account_add(state, lockstep_text("moves"), 0));
 }
 
+static int bank_count(struct lockstep_state *state, bool is_patient)
+{
+    struct lockstep_range all = {.prefix = lockstep_text("account/")};
+    const size_t count = lockstep_count(state, &all);
+
+    for (size_t seen = 0; seen < count;) {
+        const bool has_row = lockstep_next(state, &all);
+        if (!has_row && !is_patient) __builtin_trap();
+
+        seen += has_row;
+        if (seen % 100 == 0) bank_sleep(1);
+    }
+    return lockstep_printf(state, "%zu", count);
+}
+
 static int bank_query(struct lockstep_state *state, struct lockstep_bytes query)
 {
     const char *word = lockstep_string(state, query);
     if (strncmp(word, "audit", strlen("audit")) == 0) return bank_audit(state);
+    if (strcmp(word, "trusting") == 0 || strcmp(word, "patient") == 0) return bank_count(state, word[0] == 'p');
+    if (strcmp(word, "trap") == 0) __builtin_trap();
     if (strcmp(word, "moves") == 0) return lockstep_printf(state, "%ld", account_add(state, query, 0));
 
     if (strcmp(word, "block") == 0) {

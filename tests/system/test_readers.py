@@ -8,6 +8,7 @@ import os
 import pathlib
 import random
 import signal
+import socket
 import sys
 import threading
 
@@ -99,6 +100,15 @@ class Failures(ReaderCase):
                 node.client.query(b"wait", timeout=0.3)
             self.wait(lambda: not readers_of(node))
 
+        say("a client of HTTP leaves")
+        host, _, port = node.client_endpoint.rpartition(":")
+        with socket.create_connection((host, int(port))) as connection:
+            connection.sendall(
+                b"POST /v1/query HTTP/1.1\r\nHost: localhost\r\nGrpc-Timeout: 9M\r\nContent-Length: 4\r\n\r\nwait"
+            )
+            self.wait(lambda: readers_of(node))
+        self.wait(lambda: not readers_of(node))
+
         # Only a living node kills what its plugin has forked.
         self.assertEqual(node.terminate(), 0)
 
@@ -125,6 +135,24 @@ class Failures(ReaderCase):
         # After a fork, ThreadSanitizer never runs the handler of the alarm.
         backtraces = 1 if os.environ.get("LOCKSTEP_SANITIZER") == "thread" else len(calls)
         self.wait(lambda: self.lockstep("machine", "calls").count("bank_query at ") == backtraces)
+
+    def test_a_query_that_needs_its_whole_loop_is_answered_after_one_restart_for_each_version(self):
+        node = self.start(1, runner={"call_timeout": "10m"})
+        for faults, query in enumerate((b"trusting", b"patient"), start=1):
+            for _ in range(3):
+                self.assertEqual(self.ask_later(node, query).result().reply, str(ACCOUNTS).encode())
+            self.assertEqual(node.metric("machine_faults_total"), faults)
+            self.lockstep("machine", "upgrade", str(self.plugin(faults + 1)), "--confirm", self.nodes.name)
+
+    def test_a_query_that_crashes_in_the_backlog_is_the_only_one_to_fail(self):
+        node = self.start(1)
+        calls = [self.ask_later(node, query) for query in (b"block", b"block", b"trap", b"moves", b"audit")]
+        codes = [call.code() for call in calls]
+
+        self.assertEqual(codes.pop(2), grpc.StatusCode.INTERNAL)
+        self.assertEqual(codes, [grpc.StatusCode.OK] * 4)
+        self.assertIn("less than a minute ago", self.ask_later(node, b"trap").details())
+        self.assertEqual(node.metric("machine_faults_total"), 1)
 
 
 class Reports(ReaderCase):

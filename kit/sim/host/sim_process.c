@@ -155,9 +155,15 @@ static void env_map_failed(void *context)
 
 static bool sim_reader_should_defer(void *context, uint64_t began_ns, uint64_t poll_number)
 {
-    const struct sim_host *host = ((struct sim_process *)context)->host;
+    struct sim_process *process = context;
+    const struct sim_host *host = process->host;
     (void)began_ns, (void)poll_number;
-    return host->interrupts_per_1000 != 0 && random_chance(host->site->random, host->interrupts_per_1000, 1000);
+    if (host->interrupts_per_1000 == 0 || !random_chance(host->site->random, host->interrupts_per_1000, 1000))
+        return false;
+
+    /* To the runner, the query has taken so long that later ones move to its backlog. */
+    process->spent_ns += 20000000;
+    return true;
 }
 
 static void sim_reader_run(struct sim_process *process, struct runner *runner)
@@ -204,8 +210,10 @@ static bool sim_reader_has_ended(void *context, int number, struct machine_fault
 
 static void process_load(struct sim_process *process)
 {
-    process->reader_ops =
-        (struct reader_ops){process, sim_reader_should_defer, sim_reader_start, sim_reader_has_ended, NULL};
+    process->reader_ops = (struct reader_ops){.context = process,
+                                              .should_defer = sim_reader_should_defer,
+                                              .start = sim_reader_start,
+                                              .has_ended = sim_reader_has_ended};
     snprintf(process->state_directory, sizeof process->state_directory, "%s/" MANIFEST_DIRECTORY, process->directory);
     const struct runner_env env = {.context = process,
                                    .wake_node = env_wake_node,

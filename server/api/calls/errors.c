@@ -137,6 +137,8 @@ static const char *reply_error_text(struct api *api, const struct reply *reply, 
                "request";
     if (reply->error == LOCKSTEP_EFULL && reply->code == SESSIONS_CODE_KEY)
         return "the cluster's table of idempotency keys is full, and all keys are recent; try again later";
+    if (reply->error == LOCKSTEP_EFULL && reply->code == QUERY_CODE_LATE)
+        return "the query has waited behind other queries for half of its time; send fewer, or allow more time";
     if (reply->error == LOCKSTEP_EWINDOW && reply->code == LOCKSTEP_MOVED)
         return "the outcome is unknown: the reply is no longer kept, and may have been a redirect to another shard";
     if (reply->error == LOCKSTEP_EREPLIED && reply->code != 0) {

@@ -39,8 +39,8 @@ static bool retry_can_help(const struct call *call, const struct reply *reply)
     case LOCKSTEP_EUNAVAILABLE: return true;
     case LOCKSTEP_EUNKNOWN: return retry_may_repeat(call);
     /* A full table of idempotency keys is detected only when the command is applied. Every retry would be appended
-     * and replicated just to fail again, so do not retry in that case. */
-    case LOCKSTEP_EFULL: return reply->code != SESSIONS_CODE_KEY;
+     * and replicated just to fail again, so do not retry in that case. A late query has had its wait already. */
+    case LOCKSTEP_EFULL: return reply->code != SESSIONS_CODE_KEY && reply->code != QUERY_CODE_LATE;
     /* The leader disconnected while running the query. Once may be an ordinary restart. If a second leader is lost
      * too, the query itself may be crashing them, so stop before the third. */
     case LOCKSTEP_ECLOSED: return call->retry.leaders_lost < 2;

@@ -413,6 +413,7 @@ static void entity_watch_show(struct call *call)
 
     const struct node_query query = {.kind = KIND_SHOW,
                                      .client = quota_name(call->connection->quota),
+                                     .caller = call->connection->quota->caller,
                                      .consistency = NODE_FOLLOWER,
                                      .query = (const uint8_t *)request.data,
                                      .query_bytes = (uint32_t)request.size,

@@ -124,6 +124,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
     query_forget_other_shard(api->node, &request);
     struct node_query query = {.kind = (uint16_t)request.kind,
                                .client = quota_name(call->connection->quota),
+                               .caller = call->connection->quota->caller,
                                .consistency = (enum node_consistency)request.consistency,
                                .min_index = request.min_index,
                                .cluster_id = request.cluster_id,

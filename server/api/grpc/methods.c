@@ -515,6 +515,7 @@ static int method_call_ask_node(struct call *call, struct method_request request
     const bool may_be_stale = is_waiting || request.kind != m->kind;
     const struct node_query query = {.kind = command.kind,
                                      .client = command.client,
+                                     .caller = call->connection->quota->caller,
                                      .consistency = may_be_stale ? NODE_BOUNDED_STALE : NODE_FOLLOWER,
                                      .min_index = m->index,
                                      .cluster_id = m->cluster_id,

@@ -356,6 +356,7 @@ static int service_call_ask_step(struct service_call *service_call, const struct
 
     const struct node_query query = {.kind = COMMAND_CALL,
                                      .client = quota_name(call->connection->quota),
+                                     .caller = call->connection->quota->caller,
                                      .consistency = consistency,
                                      .min_index = service_call->index,
                                      .max_staleness_ns = (uint64_t)SERVICE_CALL_STALENESS_MS * API_MS,

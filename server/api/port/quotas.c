@@ -19,6 +19,7 @@
 #include <sys/param.h>
 
 #include "server/api/port/port.h"
+#include "statemachine/runner/channel.h"
 
 enum {
     QUOTA_QUANTUM_NS = 250000,       /* the credit that a client receives in each round */
@@ -170,6 +171,7 @@ static struct quota *quota_find(struct api *api, const char *client, enum quota_
     if (fresh == NULL) return NULL;
 
     snprintf(fresh->client, sizeof fresh->client, "%s", client);
+    fresh->caller = channel_request_hash(0, client, NULL, 0);
     fresh->is_named = holder == QUOTA_OF_NAME;
     fresh->is_unidentified = holder == QUOTA_OF_UNIDENTIFIED;
     pool_open_part(&fresh->memory, &api->pool, quota_limit(api, QUOTA_MEMORY));

@@ -38,6 +38,7 @@ struct json_client {
 
 struct quota {
     char client[QUOTA_CLIENT_BYTES];
+    uint64_t caller;      /* a hash of `client`, which is the same on all nodes */
     bool is_named;        /* false: `client` is an address */
     bool is_unidentified; /* counts the unidentified connections of the address, apart from its client */
     uint32_t references;  /* connections, including closed connections that wait for the node */

@@ -2,14 +2,13 @@
 /* answers.c - queries on their way to the machine, and the machine's answers on their way back.
  * Owns: the open queries, in the node's own memory. The machine's process gets copies and answers them in order. So no
  * tag passes through memory that the machine can overwrite, and a new process can be asked again.
- * A "deferred" query leaves that order, because its response is large or it runs in a reader (H9). Only then
- * does the process name a tag, which must be that of the oldest open query or of a deferred one. The query's bytes are
+ * A "deferred" query leaves that order, because it waits for its turn, has a large response, or runs in a reader (H9).
+ * Only then does the process name a tag, which must be that of the oldest open query or of a deferred one. The query's bytes are
  * released, so it fails if the process exits. */
 #include <string.h>
 
 #include "server/node/apply/children.h"
 #include "server/node/apply/machine.h"
-#include "statemachine/runner/step.h"
 
 enum {
     /* Answers of the state machine handled in one iteration; one answer is always handled. */
@@ -34,6 +33,9 @@ struct node_answers {
     struct mailbox added, given, open;
     uint32_t deferred_count;
     struct quarantine commands, queries;
+    /* The channel_query_method() of each query that has crashed or hung after an interruption. */
+    uint64_t fragile_methods[CHANNEL_FRAGILE_METHODS_MAX];
+    uint32_t fragile_count;
     bool abandoned[CHANNEL_TAGS_MAX]; /* by tag */
     bool deferred[CHANNEL_TAGS_MAX];  /* by tag: the query is open, but no longer in the mailbox */
 };
@@ -74,6 +76,7 @@ void node_quarantine_command(struct apply *apply, const struct command_mark *mar
 void node_quarantine_lift(struct apply *apply)
 {
     apply->answers->commands = apply->answers->queries = (struct quarantine){.newest = 0};
+    apply->answers->fragile_count = 0;
 }
 
 bool node_command_is_quarantined(const struct apply *apply, const struct node_command *command)
@@ -89,17 +92,21 @@ bool node_command_is_quarantined(const struct apply *apply, const struct node_co
 
 /* --- queries ---------------------------------------------------------------------------------------------------- */
 
-/* Identifies a query for the quarantine. A stream's age and the node's status differ in each repetition of a
- * step, so they are not hashed. */
-static struct command_mark query_mark(const struct query_record *record, const uint8_t *bytes, size_t count)
+/* The value of query_record.fragile_method for this method. */
+static uint32_t fragile_method_number(const struct node_answers *a, uint64_t method)
 {
-    struct step step;
-    if (record->kind != COMMAND_CALL || !step_read(bytes, count, &step))
-        return (struct command_mark){.hash = channel_request_hash(record->kind, record->client, bytes, count)};
+    for (uint32_t i = 0; i < a->fragile_count; i++)
+        if (a->fragile_methods[i] == method) return i + 1;
+    return 0;
+}
 
-    uint64_t hash = channel_request_hash(step.has_request, record->client, step.path.at, step.path.count);
-    hash = channel_request_hash(hash, "", step.cursor.at, step.cursor.count);
-    return (struct command_mark){.hash = channel_request_hash(hash, "", step.request.at, step.request.count)};
+/* Have a method's queries run without interruption from now on. false = that was no remedy, or there is no space. */
+static bool fragile_method_add(struct node_answers *a, uint64_t method)
+{
+    if (fragile_method_number(a, method) != 0 || a->fragile_count == CHANNEL_FRAGILE_METHODS_MAX) return false;
+
+    a->fragile_methods[a->fragile_count++] = method;
+    return true;
 }
 
 void node_queries_give(struct apply *apply)
@@ -118,6 +125,7 @@ void node_queries_give(struct apply *apply)
         memcpy(&query, record.bytes, sizeof query);
         if (query.min_index < apply->machine->reached.index) query.min_index = apply->machine->reached.index;
         query.tag = record.type;
+        if (a->fragile_count > 0) query.fragile_method = fragile_method_number(a, channel_query_method(record));
         child->channel.board->abandoned[record.type] = a->abandoned[record.type];
 
         memcpy(place, record.bytes, record.count);
@@ -141,9 +149,6 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
                      uint32_t count)
 {
     struct node_answers *a = apply->answers;
-    if (!quarantine_is_empty(apply, &a->queries) &&
-        quarantine_has(apply, &a->queries, query_mark(record, bytes, count)))
-        return LOCKSTEP_EMACHINE;
     if (sizeof *record + count > mailbox_record_bytes_max(a->added.capacity)) return LOCKSTEP_ETOOBIG;
 
     if (a->open.position == a->added.position) queries_reset(a); /* so that few pages of the mailbox are used */
@@ -152,6 +157,13 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
 
     memcpy(place, record, sizeof *record);
     if (count > 0) memcpy(place + sizeof *record, bytes, count);
+
+    if (!quarantine_is_empty(apply, &a->queries)) {
+        const struct mailbox_record claimed = {.count = (uint32_t)sizeof *record + count, .bytes = place};
+        if (quarantine_has(apply, &a->queries, (struct command_mark){.hash = channel_query_hash(claimed)}))
+            return LOCKSTEP_EMACHINE;
+    }
+
     lk_assert(tag < CHANNEL_TAGS_MAX);
     a->abandoned[tag] = false;
     mailbox_publish(&a->added, tag, sizeof *record + count);
@@ -217,22 +229,36 @@ static bool queries_answer(struct apply *apply, const struct reply *reply)
     return true;
 }
 
-bool node_queries_fail_oldest(struct apply *apply, struct machine_fault fault)
+bool node_queries_blame(struct apply *apply, struct machine_fault fault)
 {
     struct node_answers *a = apply->answers;
-    struct mailbox_record record;
-    struct query_record query;
+    const struct channel_board *board = apply->machine->child->channel.board;
+    struct mailbox_record oldest;
 
-    /* Queries run in order, so the oldest unanswered one has caused the fault. */
-    if (a->open.position == a->given.position || !mailbox_peek(&a->open, &record)) return false;
+    /* Unless the runner names a query of its backlog, the oldest unanswered one has caused the fault. */
+    const uint64_t tag = board->backlog_tag - 1;
+    const bool is_deferred = tag < CHANNEL_TAGS_MAX && a->deferred[tag];
+    if (!is_deferred && (a->open.position == a->given.position || !mailbox_peek(&a->open, &oldest))) return false;
 
-    memcpy(&query, record.bytes, sizeof query);
-    quarantine_add(apply, &a->queries, query_mark(&query, record.bytes + sizeof query, record.count - sizeof query));
+    /* The query may be correct for a complete loop. The next process gets it again, or a retry if it was deferred. */
+    const uint64_t interrupted_method = board->interrupted_method;
+    if (interrupted_method != 0 && fragile_method_add(a, interrupted_method)) {
+        node_log(apply, NODE_LOG_WARN,
+                 "that query had been interrupted, so its method runs without interruption until the next upgrade; "
+                 "check lockstep_should_return() after its loops");
+        return true;
+    }
 
-    struct fault_text why = fault_text(fault);
-    return queries_answer(
-        apply,
-        &(struct reply){.error = LOCKSTEP_EMACHINE, .body = (const uint8_t *)why.text, .body_bytes = strlen(why.text)});
+    const uint64_t hash = is_deferred ? board->backlog_hash : channel_query_hash(oldest);
+    quarantine_add(apply, &a->queries, (struct command_mark){.hash = hash});
+
+    const struct fault_text why = fault_text(fault);
+    const struct reply reply = {
+        .error = LOCKSTEP_EMACHINE, .body = (const uint8_t *)why.text, .body_bytes = strlen(why.text)};
+    if (!is_deferred) return queries_answer(apply, &reply);
+
+    queries_answer_deferred(apply, (uint32_t)tag, &reply);
+    return true;
 }
 
 /* --- answers ---------------------------------------------------------------------------------------------------- */

@@ -16,6 +16,9 @@
 
 enum { FAULTS_TO_GIVE_UP = 2 }; /* after this many faults, an optional callback is no longer called */
 
+/* An interrupted query that has not returned after this time probably waits for the rest of its rows. */
+#define INTERRUPTED_NS_MAX (1000 * NODE_MS)
+
 /* --- the end of a child ---------------------------------------------------------------------------------------- */
 
 /* Marks the child as failed; only the first fault counts. The process lives on until the owner closes the child. */
@@ -271,6 +274,9 @@ void child_detect_fault(struct apply *apply, struct child_private *c, bool had_s
         child_blame(apply, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
     } else if (child_has_timed_out(apply, c)) {
         child_time_out(apply, child, call);
+    } else if (c->interrupted_ns >= INTERRUPTED_NS_MAX && !child->process->waits_for_disk(child->process)) {
+        child_blame(apply, child, (struct machine_fault){CALL_QUERY, CAUSE_CALL_TIMEOUT, 0},
+                    "the limit after an interruption is 1 s");
     } else if (node_child_writes_slowly(apply, child) && (child->status.at_end || child->plan.is_dry_run)) {
         /* A slow snapshot is a fault only while a successor or a dry run is waiting for it. Otherwise commands
          * continue, and a warning is enough. */

@@ -34,6 +34,7 @@ struct child_private {
     raft_index streaming_index;
     bool had_queries;                /* at the previous look, queries could have run */
     uint64_t hung_ns;                /* the part of stuck_ns since the call last reported progress */
+    uint64_t interrupted_ns;         /* for how long the current query has ignored its interruption */
     struct mailbox *sink;            /* NULL: the bytes are dropped */
     struct child_private *successor; /* the child to which `sink` belongs; NULL = the sink belongs to snapshots.c */
 

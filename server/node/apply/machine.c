@@ -240,7 +240,7 @@ static void machine_child_ended(struct apply *apply, const struct child *child)
         apply->machine->leaky_index = child->status.call.at.index;
 
     /* A query that crashes the state machine fails on its own, and does not count towards a halt. */
-    bool is_query_fault = child->fault.call == CALL_QUERY && node_queries_fail_oldest(apply, child->fault);
+    bool is_query_fault = child->fault.call == CALL_QUERY && node_queries_blame(apply, child->fault);
     if (!is_query_fault) machine_count_fault(apply, child);
 }
 

@@ -96,7 +96,7 @@ void node_machine_answer_from(struct apply *apply, const log_position *unanswere
 
 /* --- answers.c: queries on their way to the state machine, and the state machine's answers on their way back. */
 /* Run a query as soon as its min_index has been applied; on_query_answered gets the answer with this tag. Queries run
- * in the order of these calls, and outlive the machine's process. The bytes are copied.
+ * in the order of these calls and outlive the machine's process, unless they are deferred. The bytes are copied.
  * Errors  EFULL: retry later; ETOOBIG; EMACHINE: a query with these bytes broke the machine within the last minute. */
 int node_queries_add(struct apply *apply, uint32_t tag, const struct query_record *record, const uint8_t *bytes,
                      uint32_t count);
@@ -109,8 +109,9 @@ void node_queries_abandon(struct apply *apply, uint32_t tag);
 /* The state machine's process was closed: give the open queries to the next process. A deferred query fails
  * instead (H9). */
 void node_queries_rewind(struct apply *apply);
-/* The state machine failed in query(), so the oldest open query fails. false = the state machine had no query. */
-bool node_queries_fail_oldest(struct apply *apply, struct machine_fault fault);
+/* The state machine failed in query(), so that query fails. If it had been interrupted, it runs again instead.
+ * false = the state machine had no query. */
+bool node_queries_blame(struct apply *apply, struct machine_fault fault);
 
 /* The owner has finished with the answers that it passed in child->channel. */
 void child_answers_release(struct child *child);

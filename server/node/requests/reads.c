@@ -357,7 +357,10 @@ static int query_take(struct requests *requests, const struct node_query *query,
     if (query->kind == KIND_GET_MAP && known->configuration.incarnation > 1) index = MAX(index, known->index);
 
     struct node_read read = {
-        .record = {.kind = query->kind, .min_index = query->min_index > index ? query->min_index : index},
+        .record = {.kind = query->kind,
+                   .min_index = query->min_index > index ? query->min_index : index,
+                   .caller = query->caller,
+                   .deadline_ns = query->timeout_ns != 0 ? now_ns + query->timeout_ns : 0},
         .deadline_ns = now_ns + (query->timeout_ns != 0 ? query->timeout_ns : NODE_READ_WAIT_NS),
         .query = read_slot_take(requests, origin, tag),
         .bytes = query->query_bytes,

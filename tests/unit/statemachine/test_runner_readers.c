@@ -36,6 +36,7 @@ static struct reader_flags *shared;
 
 static const struct lockstep_host *host;
 static unsigned command_count, interrupted_elsewhere;
+static uint64_t test_clock_ns;
 
 static bool is_interrupted(void)
 {
@@ -92,6 +93,10 @@ static int counter_query(void *machine, const uint8_t *query, size_t query_bytes
         pthread_t thread;
         lk_assert(pthread_create(&thread, NULL, poll_from_thread, NULL) == 0);
         lk_assert(pthread_join(thread, NULL) == 0);
+    } else if (strcmp(word, "costly") == 0) {
+        test_clock_ns += RUN_NS;
+    } else if (strcmp(word, "median") == 0) {
+        if (is_interrupted()) host->end_call(host->context, LOCKSTEP_FAULTED, "", 0);
     } else if (strcmp(word, "short") != 0) {
         shared->started += !is_interrupted();
         while (!shared->may_answer && !is_interrupted()) usleep(100);
@@ -125,6 +130,12 @@ static bool defer_always(void *context, uint64_t began_ns, uint64_t poll_number)
     return true;
 }
 
+static uint64_t read_test_clock(void *context)
+{
+    (void)context;
+    return test_clock_ns;
+}
+
 static void setup(void)
 {
     shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
@@ -144,6 +155,9 @@ static void setup(void)
     rig.machine.serve = counter_serve;
     rig.readers = &ops;
     rig_start(&rig);
+
+    rig.runner->env.now_ns = read_test_clock;
+    test_clock_ns = 0;
 }
 
 static void teardown(void)
@@ -174,10 +188,15 @@ static void next_answer(void)
     UNIT_WAIT_UNTIL(rig_answer(&rig, &answer), work());
 }
 
+static void ask_as(struct query_record query, const char *word)
+{
+    ck_assert(rig_ask(&rig, query, word));
+    next_answer();
+}
+
 static void ask(uint64_t tag, const char *word)
 {
-    ck_assert(rig_ask(&rig, (struct query_record){.tag = tag}, word));
-    next_answer();
+    ask_as((struct query_record){.tag = tag}, word);
 }
 
 static void ask_deferred(uint64_t tag, const char *word)
@@ -295,32 +314,152 @@ TEST_LOOP(a_reader_that_fails_costs_only_its_query, 0, sizeof failures / sizeof 
 
 TEST(an_abandoned_query_ends_its_reader_or_gets_none_and_has_no_partial_answer)
 {
-    for (uint64_t tag = 0; tag <= RUNNER_READERS_MAX; tag++) ask_deferred(tag, "long");
-    UNIT_WAIT_UNTIL(shared->started == RUNNER_READERS_MAX, work());
+    for (uint64_t tag = 0; tag <= RUNNER_CALLER_READERS_MAX; tag++) ask_deferred(tag, "long");
+    UNIT_WAIT_UNTIL(shared->started == RUNNER_CALLER_READERS_MAX, work());
 
-    for (int tag = RUNNER_READERS_MAX; tag >= 0; tag--) {
+    for (int tag = RUNNER_CALLER_READERS_MAX; tag >= 0; tag--) {
         rig.channel.board->abandoned[tag] = true;
         expect_end((uint64_t)tag, LOCKSTEP_EUNAVAILABLE, "");
     }
-    ck_assert_uint_eq(shared->started, RUNNER_READERS_MAX);
+    ck_assert_uint_eq(shared->started, RUNNER_CALLER_READERS_MAX);
+    ck_assert_str_eq(rig_line(&rig), "");
 }
 
-TEST(two_readers_run_and_a_query_beyond_the_waiting_ones_is_rejected)
+static void abandon_all(unsigned count)
 {
-    enum { ACCEPTED = RUNNER_READERS_MAX + RUNNER_WAITING_QUERIES_MAX };
-    for (uint64_t tag = 0; tag < ACCEPTED; tag++) ask_deferred(tag, "long");
-    UNIT_WAIT_UNTIL(shared->started >= RUNNER_READERS_MAX, work());
-
-    ask(ACCEPTED, "long");
-    ck_assert(!answer.is_deferred && answer.reply.error == LOCKSTEP_EFULL && answer.reply.body_bytes == 0);
-    ck_assert_uint_eq(shared->started, RUNNER_READERS_MAX);
-
-    shared->may_answer = true;
-    for (unsigned count = 0; count < ACCEPTED; count++) {
+    for (unsigned tag = 0; tag < CHANNEL_TAGS_MAX; tag++) rig.channel.board->abandoned[tag] = true;
+    for (unsigned i = 0; i < count; i++) {
         next_answer();
-        ck_assert_str_eq(answer_text(), "0");
+        ck_assert_int_eq(answer.reply.error, LOCKSTEP_EUNAVAILABLE);
     }
 }
+
+TEST(a_caller_has_two_readers_however_many_queries_it_has_and_another_caller_gets_its_own)
+{
+    enum { GREEDY_QUERIES = 200 };
+    for (uint64_t tag = 0; tag < GREEDY_QUERIES; tag++) ask_deferred(tag, "long");
+    UNIT_WAIT_UNTIL(shared->started >= RUNNER_CALLER_READERS_MAX, work());
+
+    ask_as((struct query_record){.tag = GREEDY_QUERIES, .caller = 1}, "median");
+    expect_end(GREEDY_QUERIES, 0, "0");
+    ck_assert_uint_eq(shared->started, RUNNER_CALLER_READERS_MAX);
+    abandon_all(GREEDY_QUERIES);
+}
+
+TEST(when_all_readers_are_taken_the_caller_with_the_fewest_is_next)
+{
+    enum { GREEDY_CALLERS = RUNNER_READERS_MAX / RUNNER_CALLER_READERS_MAX, GREEDY_QUERIES = 2 * RUNNER_READERS_MAX };
+    for (uint64_t tag = 0; tag < GREEDY_QUERIES; tag++)
+        ask_as((struct query_record){.tag = tag, .caller = tag % GREEDY_CALLERS}, "long");
+    ask_as((struct query_record){.tag = GREEDY_QUERIES, .caller = GREEDY_CALLERS}, "median");
+    UNIT_WAIT_UNTIL(shared->started == RUNNER_READERS_MAX, work());
+    ck_assert_uint_eq(rig.runner->readers.waiting[READER_FOR_QUERY].count, GREEDY_QUERIES - RUNNER_READERS_MAX + 1);
+
+    rig.channel.board->abandoned[0] = true;
+    expect_end(0, LOCKSTEP_EUNAVAILABLE, "");
+    expect_end(GREEDY_QUERIES, 0, "0");
+    abandon_all(GREEDY_QUERIES - 1);
+}
+
+TEST(a_query_waits_for_a_reader_for_half_of_its_time)
+{
+    for (uint64_t tag = 0; tag < RUNNER_CALLER_READERS_MAX; tag++) ask_deferred(tag, "long");
+    ask_as((struct query_record){.tag = 9, .deadline_ns = 1000}, "long");
+
+    test_clock_ns = 500;
+    work();
+    ck_assert(!rig_answer(&rig, &answer));
+
+    test_clock_ns++;
+    expect_end(9, LOCKSTEP_EFULL, "");
+    ck_assert_int_eq(answer.reply.code, QUERY_CODE_LATE);
+    abandon_all(RUNNER_CALLER_READERS_MAX);
+}
+
+/* --- the backlog --- */
+
+/* Take the next answer that is not an empty chunk. */
+static void next_end(void)
+{
+    do next_answer();
+    while (answer.reply.is_partial);
+}
+
+TEST(a_caller_does_not_wait_for_the_backlog_of_another)
+{
+    enum { GREEDY_QUERIES = 10, POLITE_QUERIES = 5 };
+    for (uint64_t tag = 0; tag < GREEDY_QUERIES; tag++)
+        ck_assert(rig_ask(&rig, (struct query_record){.tag = tag}, "costly"));
+    for (uint64_t i = 0; i < POLITE_QUERIES; i++)
+        ck_assert(rig_ask(&rig, (struct query_record){.tag = GREEDY_QUERIES + i, .caller = 1}, "short"));
+
+    next_end();
+    ck_assert(!answer.is_deferred);
+
+    /* Turns are measured in time, so all cheap queries fit into one. */
+    const uint16_t tags[] = {1, 10, 11, 12, 13, 14, 2, 3, 4, 5, 6, 7, 8, 9};
+    for (size_t i = 0; i < sizeof tags / sizeof *tags; i++) {
+        next_end();
+        ck_assert(answer.is_deferred && answer.reply.error == 0);
+        ck_assert_uint_eq(answer.tag, tags[i]);
+    }
+
+    ask(0, "short");
+    ck_assert(!answer.is_deferred);
+}
+
+TEST(at_twice_the_capacity_every_query_that_runs_is_in_time_and_the_others_are_rejected)
+{
+    enum { STEPS = 100, TIMEOUT_NS = 20 * RUN_NS };
+    uint64_t deadlines_ns[2 * STEPS];
+    unsigned asked = 0, answered = 0, rejected = 0;
+
+    for (unsigned step = 0; step < STEPS; step++) {
+        for (unsigned i = 0; i < 2; i++, asked++) {
+            deadlines_ns[asked] = test_clock_ns + TIMEOUT_NS;
+            ck_assert(rig_ask(&rig, (struct query_record){.tag = asked, .deadline_ns = deadlines_ns[asked]}, "costly"));
+        }
+
+        (void)runner_work(rig.runner);
+        while (rig_answer(&rig, &answer)) {
+            if (answer.reply.is_partial) continue;
+
+            ck_assert_uint_lt(test_clock_ns, deadlines_ns[answer.tag]);
+            answered += answer.reply.error == 0;
+            rejected += answer.reply.error == LOCKSTEP_EFULL && answer.reply.code == QUERY_CODE_LATE;
+        }
+    }
+    ck_assert_uint_eq(answered, STEPS);
+    ck_assert_uint_eq(answered + rejected + rig.runner->backlog.count, asked);
+    ck_assert_uint_le(rig.runner->backlog.count, TIMEOUT_NS / RUN_NS + 2);
+}
+
+/* --- fragile methods --- */
+
+TEST(a_fault_after_an_interruption_is_dropped_with_the_result)
+{
+    ask_deferred(1, "median");
+    expect_end(1, 0, "0");
+    ck_assert(report_row()->calls[PROFILE_OK] == 1 && report_row()->calls[PROFILE_FAULTED] == 0);
+}
+
+TEST(a_query_of_a_fragile_method_starts_in_a_reader_if_the_previous_one_was_long)
+{
+    const struct {
+        const char *word;
+        bool has_reader;
+    } steps[] = {{"median", true}, {"short", true}, {"short", false}, {"median", false}, {"median", true}};
+
+    for (size_t i = 0; i < sizeof steps / sizeof *steps; i++) {
+        ck_assert(rig_ask(&rig, (struct query_record){.tag = 1, .fragile_method = 1}, steps[i].word));
+        next_end();
+        ck_assert_int_eq(answer.is_deferred, steps[i].has_reader);
+        ck_assert_str_eq(answer_text(), "0");
+    }
+    ck_assert(report_row()->calls[PROFILE_OK] == 5 && report_row()->calls[PROFILE_FAULTED] == 0);
+}
+
+/* --- starting a reader --- */
 
 static int start_never(void *context, struct runner *runner)
 {
@@ -401,18 +540,18 @@ TEST(a_reader_has_a_large_response_of_its_own_while_another_step_is_pending) /* 
 TEST_LOOP(the_slice_is_used_up_by_computing_or_by_blocking, 0, 2)
 {
     const bool blocks = _i == 1;
-    const uint64_t began_ns = clock_read_ns(CLOCK_MONOTONIC);
+    const uint64_t began_ns = clock_read_ns(CLOCK_BOOTTIME);
     uint64_t polls = 0;
     for (; !processes.ops.should_defer(&processes, began_ns, polls + 1); polls++)
         if (blocks) usleep(READER_SLICE_NS_MIN / 1000);
 
-    ck_assert_uint_ge(clock_read_ns(CLOCK_MONOTONIC) - began_ns, READER_SLICE_NS_MIN);
+    ck_assert_uint_ge(clock_read_ns(CLOCK_BOOTTIME) - began_ns, READER_SLICE_NS_MIN);
     if (blocks) ck_assert_uint_le(polls, 2);
 }
 
 TEST(time_in_which_a_query_did_not_run_is_not_counted)
 {
-    const uint64_t long_ago_ns = clock_read_ns(CLOCK_MONOTONIC) - 1000 * (uint64_t)READER_SLICE_NS_MIN;
+    const uint64_t long_ago_ns = clock_read_ns(CLOCK_BOOTTIME) - 1000 * (uint64_t)READER_SLICE_NS_MIN;
 
     /* A page fault between the two polls may block, and so count the whole time. */
     UNIT_WAIT_UNTIL(!processes.ops.should_defer(&processes, long_ago_ns, 1) &&
@@ -431,20 +570,10 @@ static int counter_list_rows(void *machine, uint32_t kind, const uint8_t *bytes,
     return counter_query(machine, (const uint8_t *)request.table.data, request.table.size, replies);
 }
 
-static uint64_t test_clock_ns;
-
-static uint64_t read_test_clock(void *context)
-{
-    (void)context;
-    return test_clock_ns;
-}
-
 static void enable_exports(void)
 {
     static const struct lockstep_runtime runtime = {.size = sizeof runtime, .answer = counter_list_rows};
     rig.runner->runtime = &runtime;
-    rig.runner->env.now_ns = read_test_clock;
-    test_clock_ns = 0;
 }
 
 /* Like a linearizable query, the page waits for the newest entry. */
@@ -495,7 +624,7 @@ TEST_LOOP(the_pages_of_an_export_show_one_state_until_its_reader_is_freed, 0, 2)
 TEST(exports_wait_for_each_other_but_delay_no_long_query)
 {
     enable_exports();
-    for (uint64_t pin = 1; pin <= RUNNER_READERS_MAX; pin++) {
+    for (uint64_t pin = 1; pin <= RUNNER_CALLER_READERS_MAX; pin++) {
         ask_page(pin, "short", FIRST_PAGE(pin));
         expect_end(pin, 0, "0");
     }

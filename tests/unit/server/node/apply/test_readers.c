@@ -79,7 +79,7 @@ static void (*const runner_ends[])(void) = {runner_is_killed, runner_is_upgraded
 
 TEST_LOOP(running_and_waiting_queries_are_unavailable_when_their_runner_ends, 0, ROWS(runner_ends))
 {
-    uint32_t queries[RUNNER_READERS_MAX + 1];
+    uint32_t queries[RUNNER_CALLER_READERS_MAX + 1];
     begin();
     for (int i = 0; i < ROWS(queries); i++) queries[i] = ask_long(follower, (struct node_query){0});
 
