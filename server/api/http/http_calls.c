@@ -23,6 +23,7 @@
 #include "server/api/http/json_process.h"
 
 enum { HTTP_CALL_ERROR_BYTES_MAX = 8192, HTTP_CALL_COPY_BYTES_MAX = 1 << 20 };
+enum { HTTP_CALL_HALF_CLOSED_MS = 1000 };
 
 static bool http_call_streams(const struct http_call *http_call)
 {
@@ -397,6 +398,16 @@ static void http_call_reply(struct call *call, const struct reply *reply)
         http_call_fail_response(http_call, LOCKSTEP_ENOMEM, "this client has used up its memory");
 }
 
+/* A client that has closed its side has probably left, and a long query would keep its reader for nobody. But some
+ * clients still read after that, so a short query must get its answer. */
+static void http_call_hurry_query(struct call *call)
+{
+    const struct api *api = call_api(call);
+    const uint64_t deadline_ns = api_now_ns(api) + (uint64_t)HTTP_CALL_HALF_CLOSED_MS * API_MS;
+    const bool has_query = call->work != WORK_NONE && api->works[call->work].kind == WORK_QUERY;
+    if (call->unary && has_query && deadline_ns < call->deadline_ns) call_move_deadline(call, deadline_ns);
+}
+
 void http_call_advance(struct connection *connection)
 {
     struct http_call *http_call = connection->http_call;
@@ -422,6 +433,8 @@ void http_call_advance(struct connection *connection)
         method_call_give_up(connection->running_call, GRPC_CANCELLED, "the client has closed the connection");
     } else if (http_call_streams(http_call) && connection->half_closed) {
         http_call_fail(http_call, GRPC_CANCELLED, "the client has closed the connection", false);
+    } else if (connection->half_closed) {
+        http_call_hurry_query(connection->running_call);
     } else if (http_call->has_begun && !http_call->has_head &&
                !http_call_write(http_call, 200, HTTP_CALL_JSON, NULL, 0)) {
         http_call_fail_response(http_call, LOCKSTEP_ENOMEM, "this client has used up its memory");
