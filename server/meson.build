@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 subdir('watch')
+subdir('pacer')
 subdir('node')
 subdir('api')
 subdir('shards')

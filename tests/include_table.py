@@ -40,6 +40,7 @@ BELOW_API = [
     "transport/",
     "statemachine/",
     "server/watch/",
+    "server/pacer/",
     "server/node/node.h",
     "server/node/common/telemetry.h",
     "server/node/health/overview.h",
@@ -159,6 +160,7 @@ FOLDERS = {
         "storage/directory/version_file.h",
     ],
     "server/watch": ["base/", "lockstep/", "proto/log/", "statemachine/runner/channel.h"],
+    "server/pacer": ["base/"],
     "server/node": BELOW_NODE,
     **{
         f"server/node/{layer}": BELOW_NODE + NODE_PUBLIC + [f"server/node/{lower}/" for lower in NODE_LAYERS[:height]]

@@ -52,6 +52,7 @@ static void on_tick(uv_timer_t *timer)
     struct api *api = timer->data;
     uint64_t now_ns = api_now_ns(api);
 
+    pacer_configure(&api->pacer, turns_options(api));
     calls_expire(api, now_ns);
     calls_retry(api);
     api->watchers.tick_ns = now_ns;
@@ -86,6 +87,8 @@ static void on_proposed(void *api, uint64_t tag, const struct reply *outcome)
         stream_answered(api, (uint32_t)tag, outcome);
         return;
     }
+
+    if (work->flow != NULL) turn_finish(api, work->flow, work->bytes, outcome);
 
     /* A pipelined call has several commands in flight, and must know which one is being answered. */
     if (work->call != NULL && work->call->method == &method_service_call)
@@ -208,6 +211,7 @@ static void api_defaults_apply(struct api_options *options)
     if (options->clients_bytes_max == 0) options->clients_bytes_max = API_POOL_BYTES_MAX;
     if (options->monitor_bytes_max == 0) options->monitor_bytes_max = API_MONITOR_BYTES_MAX;
     if (options->quota_percent == 0) options->quota_percent = 100;
+    if (options->window_min == 0) options->window_min = 1;
     if (options->iteration_ns_max == 0) options->iteration_ns_max = 2 * API_MS;
 }
 
@@ -272,6 +276,7 @@ void api_attach(struct api *api, struct node *node)
 {
     lk_assert(api->node == NULL);
     api->node = node;
+    pacer_open(&api->pacer, turns_options(api));
     quotas_open(api);
     uv_timer_start(&api->tick, on_tick, API_TICK_MS, API_TICK_MS);
 }
@@ -295,6 +300,7 @@ void api_flush(struct api *api)
         calls_retry(api);
     }
 
+    turns_serve(api);
     service_calls_serve(api);
     method_calls_serve(api);
 
@@ -352,7 +358,10 @@ bool api_has_connections(const struct api *api)
 static void api_stop_call(struct call *call, void *unused)
 {
     (void)unused;
-    if (call->method->stop != NULL) call->method->stop(call);
+    if (turn_is_awaited(call))
+        turn_resume(call); /* a stopping node rejects what it cannot admit immediately */
+    else if (call->method->stop != NULL)
+        call->method->stop(call);
 }
 
 void api_stop(struct api *api)

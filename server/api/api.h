@@ -47,6 +47,7 @@ struct api_options {
     uint32_t http_body_bytes_max;    /* larger monitoring or entity responses get status 500; 0: 4 MiB */
     uint32_t proposals_max; /* commands waiting for their outcome, over all connections: node_options.proposals_max */
     uint32_t queries_max;   /* queries waiting for their answer, over all connections */
+    uint32_t window_min;    /* commands that admission control always lets a connection have pending; 0: 1 */
 
     /* Timeout for the first request, and between HTTP/1.1 requests that are not calls. 0: 10 s. */
     uint64_t silence_ns_max;

@@ -30,6 +30,7 @@ lib_api = static_library(
   'calls/method_counts.c',
   'calls/permissions.c',
   'calls/retry.c',
+  'calls/turns.c',
   'calls/work.c',
   'grpc/admin.c',
   'grpc/backup.c',
@@ -74,5 +75,5 @@ lib_json_process = static_library('json_process', 'http/json_process.c', depende
 dep_api = declare_dependency(
   include_directories: inc,
   link_with: [lib_api, lib_json_process],
-  dependencies: [dep_base, dep_client, dep_http, dep_watch, dep_transcode_load, dep_transport, dep_uv],
+  dependencies: [dep_base, dep_client, dep_http, dep_pacer, dep_watch, dep_transcode_load, dep_transport, dep_uv],
 )

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* interface.c - the functions of the public headers that pass a call on to a layer, or read a layer's state. The layers
  * do not know struct node, so they cannot define these functions themselves. Thread: loop. */
+#include <sys/param.h>
+
 #include "server/node/layers.h"
 
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)
@@ -186,6 +188,20 @@ void node_finish(struct node *node)
 {
     if (node != NULL && node_is_operational(node) && !storage_installing(node->storage))
         storage_finish(node->storage, node_clock_ns(node));
+}
+
+uint64_t node_commit_estimate_ns(const struct node *node)
+{
+    if (!node_is_operational(node)) return 0;
+
+    const uint64_t round_trip_ns = node_majority_round_trip_ns(&node->replication);
+    const uint64_t commit_ns = round_trip_ns + node_worker_wait_ns(&node->apply, NODE_WORKER_JOURNAL);
+
+    /* Only the leader sees the other members' disks. A follower's commands also travel to the leader and back. */
+    if (raft_is_leader(node->raft)) return MAX(commit_ns, raft_commit_latency_ns(node->raft));
+
+    const unsigned leader = node_leader(node);
+    return commit_ns + (leader < RAFT_MEMBERS_MAX ? node_round_trip_ns(&node->replication, leader) : 0);
 }
 
 uint32_t node_retry_after_ms(const struct node *node)

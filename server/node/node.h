@@ -490,6 +490,9 @@ uint32_t node_command_bytes_max(const struct node *node);
  * whose ring is too small. */
 bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MAX]);
 
+/* How long a command of this node's clients takes without a backlog, apart from the state machine's work. */
+uint64_t node_commit_estimate_ns(const struct node *node);
+
 /* How long a client should wait after EFULL. */
 uint32_t node_retry_after_ms(const struct node *node);
 

@@ -91,7 +91,7 @@ class Quotas(Case):
         client = self.connect(node, honest)  # no call is repeated, so a single refusal fails the test
         session = client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS).session
         for seq in range(1, settings.by_length(6, 6, 100)):
-            for connection in kept:  # together more than the quota of waiting commands
+            for connection in kept:  # together far more than the node admits at a time
                 connection.send(http2.frame(http2.DATA, 0, 1, http2.message(COMMANDS)))
             client.propose(b"put a b", session=session, seq=seq)
             client.query(b"get a")

@@ -37,6 +37,13 @@ static uint64_t deadline_of(const struct api *api, bool unary, uint64_t timeout_
     return __builtin_add_overflow(now_ns, timeout_ns, &deadline_ns) ? UINT64_MAX : deadline_ns;
 }
 
+void call_set_timer(struct call *call, uint64_t timer_ns)
+{
+    if (call->timer_ns != UINT64_MAX) LIST_REMOVE(call, tick_link);
+    if (timer_ns != UINT64_MAX) LIST_INSERT_HEAD(deadline_wheel_slot(call_api(call), timer_ns), call, tick_link);
+    call->timer_ns = timer_ns;
+}
+
 struct call *call_begin(const struct call *first, uint64_t timeout_ns)
 {
     struct connection *connection = first->connection;
@@ -52,8 +59,8 @@ struct call *call_begin(const struct call *first, uint64_t timeout_ns)
 
     call->has_default_deadline = call->unary && timeout_ns == 0;
     call->deadline_ns = deadline_of(connection->api, call->unary, timeout_ns);
-    if (call->deadline_ns != UINT64_MAX)
-        LIST_INSERT_HEAD(deadline_wheel_slot(connection->api, call->deadline_ns), call, tick_link);
+    call->timer_ns = UINT64_MAX;
+    call_set_timer(call, call->deadline_ns);
 
     connection->api->call_count++;
     if (call->grpc != NULL)
@@ -73,8 +80,7 @@ void call_move_deadline(struct call *call, uint64_t deadline_ns)
 {
     call->has_default_deadline = false;
     call->deadline_ns = deadline_ns;
-    LIST_REMOVE(call, tick_link);
-    LIST_INSERT_HEAD(deadline_wheel_slot(call->connection->api, deadline_ns), call, tick_link);
+    call_set_timer(call, deadline_ns);
 }
 
 void call_lift_default_deadline(struct call *call)
@@ -113,8 +119,9 @@ static void call_release(struct call *call, enum grpc_status status)
     if (call->method->end != NULL) call->method->end(call);
     if (call->work != WORK_NONE) work_abandon(api, call->work);
     call_enqueue(call, NULL);
+    if (call->flow != NULL) pacer_leave(&api->pacer, &call->waiter);
 
-    if (call->deadline_ns != UINT64_MAX) LIST_REMOVE(call, tick_link);
+    call_set_timer(call, UINT64_MAX);
     api->call_count--;
     if (!call->unary) call->connection->quota->used[QUOTA_STREAMS]--;
     call->connection->active_ns = api_now_ns(api);
@@ -304,6 +311,17 @@ static void call_deadline_passed(struct call *call)
                          &call_not_appended, call->unary ? 1 : 0);
 }
 
+/* A call that has waited too long for its turn is rejected while its client still listens. */
+static void call_timer_fired(struct call *call)
+{
+    if (turn_is_awaited(call)) {
+        call->is_overloaded = true;
+        turn_resume(call);
+    } else {
+        call_deadline_passed(call);
+    }
+}
+
 void calls_expire(struct api *api, uint64_t now_ns)
 {
     struct call *next;
@@ -318,7 +336,7 @@ void calls_expire(struct api *api, uint64_t now_ns)
             next = LIST_NEXT(call, tick_link);
 
             /* The slot also holds calls that expire in a later turn of the wheel. */
-            if (call->deadline_ns <= now_ns) call_deadline_passed(call);
+            if (call->timer_ns <= now_ns) call_timer_fired(call);
         }
     api->ticked = now;
 }

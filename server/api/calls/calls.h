@@ -29,7 +29,8 @@ struct work {
     struct call *call; /* NULL: the call has ended, and the outcome is dropped */
     /* The connection that asked; stays allocated until its requests in the node are finished. */
     struct connection *connection;
-    struct batch *batch; /* for WORK_BATCH */
+    struct batch *batch;      /* for WORK_BATCH */
+    struct pacer_group *flow; /* counts the commands and their bytes; NULL: a query, or an urgent request */
 };
 
 /* The metrics of one method of the state machine's services. */
@@ -63,9 +64,12 @@ struct call {
     struct admission_denial *denial; /* the reason for EDENIED; NULL: none, or out of memory */
 
     uint64_t deadline_ns;       /* UINT64_MAX: no deadline */
-    LIST_ENTRY(call) tick_link; /* list of calls with a deadline in the same tick */
+    uint64_t timer_ns;          /* the deadline, or the earlier end of a wait for a turn */
+    LIST_ENTRY(call) tick_link; /* list of calls with a timer in the same tick */
     struct call_queue *queue;   /* in which the call waits; NULL: none */
     TAILQ_ENTRY(call) queue_link;
+    struct pacer_group *flow; /* NULL: the call has not asked for a turn */
+    struct pacer_waiter waiter;
 
     uint32_t work;     /* slot in api->works, of a unary call or a service call */
     struct key_id key; /* the idempotency key (E11); zero: none */
@@ -80,6 +84,7 @@ struct call {
     bool asked;                /* the first message has arrived */
     bool half_closed;          /* the last message has arrived */
     bool may_be_applied;       /* an earlier attempt, or an earlier unanswered command, may be in the log */
+    bool is_overloaded;        /* admission control has rejected a command, and rejects all later ones */
     bool asks_again;           /* the next command is a retry, which has already been audited */
     bool watches_dead_letters; /* the audit log has recorded that this watch includes them */
 
@@ -107,7 +112,7 @@ struct method {
     void (*applied)(struct call *call, const struct reply *outcome);
     void (*queried)(struct call *call, const struct reply *answer);
 
-    void (*resume)(struct call *call);   /* the call has reached the head of api.methods.ready */
+    void (*resume)(struct call *call);   /* after a wait in api.methods.ready, or for a turn */
     void (*writable)(struct call *call); /* there is space to send again */
     bool (*expire)(struct call *call);   /* the deadline has passed; false = use the default handling */
     void (*review)(struct call *call);   /* end the call if no longer permitted (F5) */
@@ -161,6 +166,9 @@ uint64_t call_left_ns(const struct call *call, unsigned answer_ms);
 /* If the client set no deadline, extend the default to the maximum. */
 void call_lift_default_deadline(struct call *call);
 void call_move_deadline(struct call *call, uint64_t deadline_ns); /* of a unary call */
+
+/* Visit the call in calls_expire() at this time, which is not after its deadline. UINT64_MAX: never. */
+void call_set_timer(struct call *call, uint64_t timer_ns);
 
 /* The session and seq that represent the call's idempotency key (E11), or zero if there is no key. */
 struct key_id call_key(const struct call *call, uint32_t kind);
@@ -217,10 +225,6 @@ const struct grpc_pair *api_cluster_label(struct api *api);
 char *response_text(const char *text);
 
 /* work.c */
-/* Whether this connection's streams must wait, because the connection or its client has used its part of the node's
- * capacity. */
-bool has_reached_limit(const struct connection *connection);
-
 /* Register a request to the node and count it for the connection; the commands of a WORK_BATCH are counted
  * separately.
  * ret  its index in api->works; WORK_NONE: no slot is free, or the connection has reached its limit */
@@ -245,6 +249,36 @@ void work_free(struct api *api, uint32_t work);
 /* Free the work of a unary call. Returns the call that waits for the answer; NULL: the call has ended. */
 struct call *work_conclude(struct api *api, uint64_t work);
 
+/* turns.c: admission control. */
+enum { TURN_LATER = 1 };
+
+/* The pacer's options as of now. */
+struct pacer_options turns_options(const struct api *api);
+
+/* Whether commands of this kind take turns. The others are urgent, because they end an overload or limit its harm: a
+ * worker's answers, and the requests of operators, relays and backups. Calls about sessions never ask for a turn. */
+bool turn_is_needed(uint32_t kind);
+
+/* Ask whether the call may propose a command now. is_within_message: an earlier command of the same message was
+ * admitted, so the call keeps its place before the later messages of its flow.
+ * Returns 0 if it may; TURN_LATER if the call waits, and its method's `resume` will run; LOCKSTEP_EFULL if the command
+ * cannot be served in time; or LOCKSTEP_EUNAVAILABLE if the node is stopping. Never ends the call. */
+int turn_ask(struct call *call, bool is_within_message);
+
+static inline bool turn_is_awaited(const struct call *call)
+{
+    return call->waiter.group != NULL;
+}
+
+/* End the call's wait, and let its method ask again. May end the call. */
+void turn_resume(struct call *call);
+
+/* Resume the calls whose turn has come. */
+void turns_serve(struct api *api);
+
+/* A command of this flow has got its outcome. */
+void turn_finish(struct api *api, struct pacer_group *flow, size_t bytes, const struct reply *outcome);
+
 /* errors.c */
 extern const struct grpc_pair call_not_appended, call_repeated;
 
@@ -253,6 +287,9 @@ const char *call_unserved_text(const struct api *api, struct slice path);
 
 /* Prefix for a rejection that is replayed because of an idempotency key. */
 #define CALL_REPEATED_REFUSAL "this is the first answer for this idempotency key, so another try needs a new key: "
+
+/* The message for a rejection by admission control. */
+#define CALL_OVERLOADED "the cluster is overloaded, and cannot apply the command in time; back off and try again"
 
 /* The message for LOCKSTEP_EREPLIED. */
 #define CALL_REPLY_EVICTED "the command was applied, once; its reply is no longer kept"
@@ -331,6 +368,9 @@ bool retry_later(struct call *call, const struct reply *reply, struct call_queue
  * `message`. */
 bool retry_begin(struct call *call, const uint8_t *request, size_t bytes);
 void retry_resume(struct call *call);
+
+/* Keep a copy of the request for retry_resume(), unless the call has one. Returns false if out of memory. */
+bool retry_keep_request(struct call *call, const uint8_t *request, size_t bytes);
 
 /* Pass each of the node's errors for such a call here. Returns true if the call is now queued, or has ended with an
  * unknown outcome. Otherwise the caller must end the call with the reply. */

@@ -220,8 +220,9 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
         pairs[count++] = (struct grpc_pair){slice_of("lockstep-leader"), slice_of(leader->client)};
         pairs[count++] = (struct grpc_pair){slice_of("lockstep-referrer"), slice_of(cluster)};
     }
+    const bool is_overloaded = error == LOCKSTEP_EFULL && call->is_overloaded;
     if (error == LOCKSTEP_EFULL) {
-        snprintf(retry, sizeof retry, "%u", node_retry_after_ms(api->node));
+        snprintf(retry, sizeof retry, "%u", is_overloaded ? PACER_RETRY_AFTER_MS : node_retry_after_ms(api->node));
         pairs[count++] = (struct grpc_pair){slice_of("lockstep-retry-after-ms"), slice_of(retry)};
     }
     if (error_is_not_appended(error)) pairs[count++] = call_not_appended;
@@ -235,6 +236,7 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
 
     const char *message = error == LOCKSTEP_EDENIED && call->denial != NULL ? call->denial->text
                                                                             : reply_error_text(api, reply, what, text);
+    if (is_overloaded) message = CALL_OVERLOADED;
 
     /* These errors are transient, but generated stubs and HTTP clients retry only after UNAVAILABLE. */
     bool is_transient = (call->grpc == NULL || call->method->is_for_stubs) &&

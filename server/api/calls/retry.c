@@ -39,8 +39,9 @@ static bool retry_can_help(const struct call *call, const struct reply *reply)
     case LOCKSTEP_EUNAVAILABLE: return true;
     case LOCKSTEP_EUNKNOWN: return retry_may_repeat(call);
     /* A full table of idempotency keys is detected only when the command is applied. Every retry would be appended
-     * and replicated just to fail again, so do not retry in that case. A late query has had its wait already. */
-    case LOCKSTEP_EFULL: return reply->code != SESSIONS_CODE_KEY && reply->code != QUERY_CODE_LATE;
+     * and replicated just to fail again, so do not retry in that case. A late request has had its wait already. */
+    case LOCKSTEP_EFULL:
+        return !call->is_overloaded && reply->code != SESSIONS_CODE_KEY && reply->code != QUERY_CODE_LATE;
     /* The leader disconnected while running the query. Once may be an ordinary restart. If a second leader is lost
      * too, the query itself may be crashing them, so stop before the third. */
     case LOCKSTEP_ECLOSED: return call->retry.leaders_lost < 2;
@@ -68,9 +69,22 @@ bool retry_later(struct call *call, const struct reply *reply, struct call_queue
 
 /* --- unary methods that repeat their message --- */
 
-bool retry_begin(struct call *call, const uint8_t *request, size_t bytes)
+bool retry_keep_request(struct call *call, const uint8_t *request, size_t bytes)
 {
     struct retry *retry = &call->retry;
+    if (retry->request != NULL) return true;
+
+    if (connection_has_memory(call->connection, bytes))
+        retry->request = pool_take(&call->connection->budget, bytes + 1);
+    if (retry->request == NULL) return false;
+
+    if (bytes > 0) memcpy(retry->request, request, bytes);
+    retry->request_bytes = (uint32_t)bytes;
+    return true;
+}
+
+bool retry_begin(struct call *call, const uint8_t *request, size_t bytes)
+{
     call->may_retry &= call->may_forward; /* a client that declines forwarding looks for the leader itself */
     if (!call->may_retry) return true;
 
@@ -78,14 +92,9 @@ bool retry_begin(struct call *call, const uint8_t *request, size_t bytes)
         call_fail(call, LOCKSTEP_EUNKNOWN, "the request");
         return false;
     }
-    if (retry->request != NULL) return true;
 
     /* Without memory for the copy, the call still gets one attempt. */
-    if (connection_has_memory(call->connection, bytes))
-        retry->request = pool_take(&call->connection->budget, bytes + 1);
-    call->may_retry = retry->request != NULL;
-    if (call->may_retry && bytes > 0) memcpy(retry->request, request, bytes);
-    retry->request_bytes = (uint32_t)bytes;
+    call->may_retry = retry_keep_request(call, request, bytes);
     return true;
 }
 

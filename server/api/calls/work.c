@@ -7,17 +7,12 @@
  *
  * A work is charged to the connection and to the client's quota until the node has answered. A client therefore
  * cannot evade the limits by cancelling calls or by reconnecting. */
+#include <sys/param.h>
+
 #include "server/api/calls/calls.h"
 
-static bool connection_is_at_command_limit(const struct connection *connection)
-{
-    return connection->asked >= connection->api->options.proposals_max / API_CONN_SHARE;
-}
-
-bool has_reached_limit(const struct connection *connection)
-{
-    return connection_is_at_command_limit(connection) || quota_holds_streams(connection);
-}
+/* No window limits the number of urgent commands, so each counts as at least this size in the client's quota. */
+enum { WORK_URGENT_BYTES_MIN = 256 };
 
 uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
 {
@@ -31,9 +26,7 @@ uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
         connection->asked_queries++;
         connection->quota->used[QUOTA_QUERIES]++;
     } else if (kind != WORK_BATCH) {
-        if (connection_is_at_command_limit(connection)) return WORK_NONE;
         connection->asked++;
-        connection->quota->used[QUOTA_COMMANDS]++;
     }
 
     /* The free list ends in the unused part of the array, so that pages become resident only when needed. */
@@ -58,22 +51,25 @@ static uint64_t *work_bytes_used(const struct work *work)
 uint32_t work_try(struct call *call, enum work_kind kind, size_t bytes)
 {
     struct api *api = call->connection->api;
-    if (quota_reached(call->connection, kind == WORK_QUERY, bytes) != QUOTA_NONE) return WORK_NONE;
+
+    /* A command that has had its turn is within the client's quota, and the pacer counts its bytes. */
+    struct pacer_group *flow = kind == WORK_COMMAND ? call->flow : NULL;
+    if (flow == NULL && quota_reached(call->connection, kind == WORK_QUERY, bytes) != QUOTA_NONE) return WORK_NONE;
+
     uint32_t work = work_take(api, kind, call);
     if (work == WORK_NONE) return WORK_NONE;
 
-    api->works[work].bytes = bytes;
-    *work_bytes_used(&api->works[work]) += bytes;
+    struct work *w = &api->works[work];
+    w->flow = flow;
+    w->bytes = kind == WORK_COMMAND && flow == NULL ? MAX(bytes, WORK_URGENT_BYTES_MIN) : bytes;
+    if (flow == NULL) *work_bytes_used(w) += w->bytes;
     return work;
 }
 
 uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
 {
     uint32_t work = work_try(call, kind, bytes);
-    if (work != WORK_NONE) {
-        quota_note_request(call->connection);
-        return work;
-    }
+    if (work != WORK_NONE) return work;
 
     /* Tell the client whether the limit was the client's own quota or the capacity of the node. */
     enum quota_kind reached = quota_reached(call->connection, kind == WORK_QUERY, bytes);
@@ -86,11 +82,16 @@ uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
 
 bool work_await(struct call *call, uint32_t work, int rc)
 {
-    if (rc == 0)
-        call->work = work;
-    else if (work != WORK_NONE)
-        work_free(call->connection->api, work);
-    return rc == 0;
+    struct api *api = call_api(call);
+    if (rc != 0) {
+        if (work != WORK_NONE) work_free(api, work);
+        return false;
+    }
+
+    const struct work *w = &api->works[work];
+    if (w->flow != NULL) pacer_begin(&api->pacer, w->flow, w->bytes, api_now_ns(api));
+    call->work = work;
+    return true;
 }
 
 void work_free(struct api *api, uint32_t work)
@@ -99,13 +100,12 @@ void work_free(struct api *api, uint32_t work)
     lk_assert(w->kind != WORK_FREE);
 
     if (w->call != NULL) api->works_waiting--;
-    *work_bytes_used(w) -= w->bytes;
+    if (w->flow == NULL) *work_bytes_used(w) -= w->bytes;
     if (w->kind == WORK_QUERY) {
         w->connection->asked_queries--;
         w->connection->quota->used[QUOTA_QUERIES]--;
     } else if (w->kind != WORK_BATCH) {
         w->connection->asked--;
-        w->connection->quota->used[QUOTA_COMMANDS]--;
     }
 
     /* This may free a closed connection, so the counters are updated first. */

@@ -29,6 +29,13 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
     call->retry.is_of_session = request.session != 0;
     if (!retry_begin(call, bytes, n)) return;
 
+    rc = turn_is_needed(request.kind) ? turn_ask(call, false) : 0;
+    if (rc == TURN_LATER && retry_keep_request(call, bytes, n)) return;
+    if (rc != 0) {
+        call->method->applied(call, &(struct reply){.error = rc == TURN_LATER ? LOCKSTEP_EFULL : rc});
+        return;
+    }
+
     /* The cluster cannot deduplicate a command without a session or key. Before a retry, the node must therefore
      * trace whether the first attempt was applied (M13). */
     const bool is_anonymous = call->key.seq == 0 && request.session == 0 && request.seq == 0;

@@ -190,7 +190,7 @@ static void method_call_failed(struct call *call, const struct reply *reply)
     struct api *api = call_api(call);
     const bool is_query = pb_method_of(m->kind)->is_query || (m->kind == KIND_TAKE && !m->take.sees_jobs);
 
-    if (!m->is_waiting) {
+    if (!m->is_waiting || call->is_overloaded) {
         if (!retry_later(call, reply, &api->methods.delayed))
             call_fail_reply(call, reply, is_query ? "the query" : "the command");
         return;
@@ -495,6 +495,9 @@ static int method_call_ask_node(struct call *call, struct method_request request
     const bool is_query = pb_method_of(request.kind)->is_query;
     const enum work_kind kind = is_query ? WORK_QUERY : WORK_COMMAND;
 
+    int rc = !is_query && turn_is_needed(request.kind) ? turn_ask(call, false) : 0;
+    if (rc != 0) return rc == TURN_LATER ? 0 : rc;
+
     /* On failure, work_admit() ends the call and frees `m`. A waiting call is retried instead. */
     const bool is_waiting = m->is_waiting;
     uint32_t work = is_waiting ? work_try(call, kind, request.bytes.size) : work_admit(call, kind, request.bytes.size);
@@ -526,7 +529,7 @@ static int method_call_ask_node(struct call *call, struct method_request request
                                      .query_bytes = command.payload_bytes,
                                      .ret_place = &api->works[work].place};
 
-    int rc = is_query ? node_query(api->node, &query, true, work) : node_propose(api->node, &command, true, work);
+    rc = is_query ? node_query(api->node, &query, true, work) : node_propose(api->node, &command, true, work);
     if (work_await(call, work, rc) && m->is_waiting) api->methods.asking++;
     return rc;
 }

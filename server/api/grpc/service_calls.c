@@ -191,9 +191,9 @@ static void service_call_fail(struct service_call *service_call, const struct re
         return;
     }
 
-    /* Generated clients reconnect and resume only after UNAVAILABLE. */
-    bool is_streams_end =
-        service_call->streams_responses && (reported.error == LOCKSTEP_EFULL || reported.error == LOCKSTEP_ETIMEDOUT);
+    /* Generated clients reconnect and resume only after UNAVAILABLE. An overload needs its time to back off. */
+    bool is_streams_end = service_call->streams_responses && !call->is_overloaded &&
+                          (reported.error == LOCKSTEP_EFULL || reported.error == LOCKSTEP_ETIMEDOUT);
     if (is_streams_end || reported.error == LOCKSTEP_ENOTLEADER || reported.error == LOCKSTEP_ECLOSED)
         reported.error = LOCKSTEP_EUNAVAILABLE;
     call_fail_reply(call, &reported, "the request");
@@ -259,7 +259,7 @@ static bool service_call_validate(const struct service_call *service_call, struc
     return message->is_well_formed;
 }
 
-/* Propose one message as a command. Returns 0 and sets call->work, or returns an error without ending the call. */
+/* Propose one message as a command. Returns 0 and sets call->work; or returns TURN_LATER or an error, without ending the call. */
 static int service_call_propose(struct service_call *service_call, const struct service_call_message *message)
 {
     struct call *call = service_call->call;
@@ -279,9 +279,9 @@ static int service_call_propose(struct service_call *service_call, const struct 
     const struct service_method *method = service_call->streams_requests ? service_call_method(service_call) : NULL;
     if (method != NULL) service_call->needs_operate = method->needs_operate;
 
-    /* The audit line names only the method, because the request may contain secrets. */
-    int rc =
-        service_call->needs_operate ? admission_grant_audited(call, PERMISSION_OPERATE, "command", slice_of("")) : 0;
+    /* An operator's command needs no turn. Its audit line names only the method, because the request may contain secrets. */
+    int rc = service_call->needs_operate ? admission_grant_audited(call, PERMISSION_OPERATE, "command", slice_of(""))
+                                         : turn_ask(call, false);
     if (rc != 0) return rc;
     call->asks_again = service_call->needs_operate; /* do not audit a retry of this command again */
 
@@ -310,7 +310,6 @@ static size_t service_call_propose_ahead(struct service_call *service_call)
         /* A malformed message waits until it is the first, and then ends the call. */
         service_call->is_pipelined = service_call_validate(service_call, message, &(struct validator_mistake){0});
         if (!service_call->is_pipelined || service_call_propose(service_call, message) != 0) break;
-        quota_note_request(call->connection);
 
         /* service_call_propose() has overwritten call->work, which must keep referring to the first message. */
         message->work = call->work;
@@ -444,7 +443,6 @@ static size_t service_call_advance(struct service_call *service_call)
 
     watcher_end(call);
     service_call->has_asked_message = message != NULL;
-    if (message != NULL) quota_note_request(call->connection);
 
     /* A stopping node accepts no new work, but completes a response that is partly sent. */
     int rc;
@@ -456,8 +454,14 @@ static size_t service_call_advance(struct service_call *service_call)
         rc = service_call_ask_step(service_call, message);
 
     if (rc == 0) return bytes + service_call_propose_ahead(service_call);
-    service_call_retry_or_fail(service_call, &(struct reply){.error = rc});
+    if (rc != TURN_LATER) service_call_retry_or_fail(service_call, &(struct reply){.error = rc});
     return bytes;
+}
+
+static void service_call_resume(struct call *call)
+{
+    call_enqueue(call, NULL);
+    (void)service_call_advance(call->service_call);
 }
 
 void service_calls_serve(struct api *api)
@@ -776,6 +780,7 @@ const struct method method_service_call = {.message = service_call_receive_messa
                                            .half_close = service_call_unblock,
                                            .applied = service_call_applied,
                                            .queried = service_call_stepped,
+                                           .resume = service_call_resume,
                                            .writable = service_call_unblock,
                                            .end = service_call_end,
                                            .review = service_call_review};

@@ -7,10 +7,10 @@
  * NOT_APPENDED, and the call ends when the earlier ones are answered. A skipped or quarantined command fails alone
  * (X7), and so does one that the session table rejects.
  *
- * Flow control. If the node is full or is transferring leadership, the remaining commands wait, and are retried in
- * every iteration. A message's credit is returned only when all its commands are proposed, so further messages stay
- * with the client. A stream may use only part of the node's capacity, so a busy stream waits before others have to.
- * With the metadata `lockstep-wait: no`, a full node rejects the remaining commands instead.
+ * Flow control. Commands wait for their turn (turns.c). They also wait if the node is full or is transferring
+ * leadership, and are then retried in every iteration. A message's credit is returned only when all its commands are
+ * proposed, so further messages stay with the client. With the metadata `lockstep-wait: no`, a full node rejects the
+ * remaining commands instead, and they wait only briefly for a turn.
  *
  * With the metadata `lockstep-split: yes`, a message with large replies gets several responses.
  * With the metadata `lockstep-forward: yes`, a follower forwards the commands one at a time. */
@@ -22,7 +22,6 @@
 
 enum {
     STREAM_BATCHES_MAX = 64,    /* unanswered messages per stream */
-    STREAM_COMMANDS_MAX = 8192, /* commands in the node per stream */
     STREAM_BYTES_MAX = 2 << 20, /* bytes in the node per stream; a single message always fits */
     RESULTS_BYTES_MIN = 448,    /* initial capacity of a response */
     REFUSED_TEXT_BYTES = 128,   /* error messages are truncated to this */
@@ -57,10 +56,10 @@ struct batch {
     bool waits_for_answers; /* see stream_waits_for_answers() */
     uint32_t refused_count; /* commands at the message's end that were not appended */
     int refused_error;
-    uint8_t *rest; /* copy of the commands that wait for space */
-    size_t rest_bytes;
-    size_t message_bytes; /* credit to return when complete */
-    uint8_t *results;     /* the answer so far */
+    uint8_t *copy;             /* of the commands that were not proposed when the batch first had to wait */
+    struct lockstep_wire rest; /* the part of the copy that still waits */
+    size_t message_bytes;      /* credit to return when complete */
+    uint8_t *results;          /* the answer so far */
     size_t results_bytes, results_capacity;
 };
 
@@ -72,7 +71,7 @@ static void batch_free(struct api *api, struct batch *batch)
     struct connection *connection = batch->call != NULL ? batch->call->connection : api->works[batch->work].connection;
 
     if (batch->work != WORK_NONE) work_free(api, batch->work);
-    pool_give(&connection->held, batch->rest);
+    pool_give(&connection->held, batch->copy);
     pool_give(&connection->answers, batch->results);
     pool_give(&connection->budget, batch);
 }
@@ -151,6 +150,7 @@ static bool batch_add_rejections(struct api *api, struct batch *batch)
     result.outcome = OUTCOME_NOT_APPENDED;
     if (batch->refused_error == LOCKSTEP_EDENIED && batch->call->denial != NULL)
         result.error = slice_of(batch->call->denial->text);
+    if (batch->refused_error == LOCKSTEP_EFULL && batch->call->is_overloaded) result.error = slice_of(CALL_OVERLOADED);
 
     for (; batch->refused_count > 0; batch->refused_count--)
         if (!batch_add_result(batch, &result)) return false;
@@ -164,16 +164,15 @@ static bool stream_has_space(const struct call *call, size_t n)
     return call->stream->proposed_count < STREAM_BATCHES_MAX && call->stream->proposed_bytes + n <= STREAM_BYTES_MAX;
 }
 
-/* Whether the stream has as many commands in the node as allowed. A follower forwards only one command at a time:
- * with two in flight, the first could be lost on the way to the leader and the second applied, leaving a gap. */
-static bool stream_window_is_full(const struct call *call)
+/* Whether the stream has a forwarded command in flight. A follower forwards only one command at a time: with two, the
+ * first could be lost on the way to the leader and the second applied, leaving a gap. */
+static bool stream_awaits_forward(const struct call *call)
 {
     const struct node *node = call->connection->api->node;
-    bool forwards = call->may_forward && node_leader(node) != node_options_of(node)->self;
-    return call->stream->outstanding >= (forwards ? 1 : STREAM_COMMANDS_MAX);
+    return call->may_forward && call->stream->outstanding > 0 && node_leader(node) != node_options_of(node)->self;
 }
 
-/* Propose the batch's next command, and charge the client's quota. Returns 0, EFULL if the command has to wait, or
+/* Propose the batch's next command. Returns 0, TURN_LATER or EFULL if the command has to wait, or
  * the reason for a rejection. */
 static int batch_propose_command(struct batch *batch, const struct pb_propose_request *request)
 {
@@ -183,13 +182,17 @@ static int batch_propose_command(struct batch *batch, const struct pb_propose_re
 
     /* If the command has to wait, the retry must not be audited again. */
     batch->call->asks_again = true;
-    if (stream_window_is_full(batch->call) || has_reached_limit(batch->call->connection)) return LOCKSTEP_EFULL;
+    if (stream_awaits_forward(batch->call)) return LOCKSTEP_EFULL;
+
+    rc = turn_ask(batch->call, batch->work != WORK_NONE);
+    if (rc != 0) return rc;
 
     /* All commands of a batch share one work, and so one tag. */
     if (batch->work == WORK_NONE) {
         batch->work = work_take(api, WORK_BATCH, batch->call);
         if (batch->work == WORK_NONE) return LOCKSTEP_EFULL;
         api->works[batch->work].batch = batch;
+        api->works[batch->work].flow = batch->call->flow;
     }
 
     struct node_command command = {.session = request->session,
@@ -205,8 +208,7 @@ static int batch_propose_command(struct batch *batch, const struct pb_propose_re
         batch->outstanding++;
         batch->call->stream->outstanding++;
         batch->call->connection->asked++;
-        batch->call->connection->quota->used[QUOTA_COMMANDS]++;
-        batch->call->connection->quota->used[QUOTA_COMMAND_BYTES] += command.payload_bytes;
+        pacer_begin(&api->pacer, batch->call->flow, command.payload_bytes, api_now_ns(api));
         api->works[batch->work].bytes += command.payload_bytes;
     }
     return rc;
@@ -223,8 +225,12 @@ static void batch_complete(struct batch *batch)
     call->stream->unproposed = batch->next;
 
     grpc_call_consumed(call->grpc, batch->message_bytes);
-    pool_give(&call->connection->held, batch->rest);
-    batch->rest = NULL;
+    pool_give(&call->connection->held, batch->copy);
+    batch->copy = NULL;
+
+    /* The stream's next message has no precedence over those of other streams. */
+    pacer_leave(&call_api(call)->pacer, &call->waiter);
+    call_set_timer(call, call->deadline_ns);
 }
 
 /* Whether to retry a rejected command once the earlier commands are answered. */
@@ -246,12 +252,16 @@ static bool stream_waits_for_answers(const struct batch *batch, int error)
  * ret  0 or LOCKSTEP_ENOMEM */
 static int batch_postpone(struct batch *batch, struct lockstep_wire rest)
 {
-    batch->rest_bytes = (size_t)(rest.end - rest.at);
-    if (batch->rest == NULL) batch->rest = pool_take(&batch->call->connection->held, batch->rest_bytes);
-    if (batch->rest == NULL) return LOCKSTEP_ENOMEM;
+    if (batch->copy == NULL) {
+        const size_t bytes = (size_t)(rest.end - rest.at);
+        batch->copy = pool_take(&batch->call->connection->held, bytes);
+        if (batch->copy == NULL) return LOCKSTEP_ENOMEM;
 
-    if (batch->rest_bytes > 0)
-        memmove(batch->rest, rest.at, batch->rest_bytes); /* the commands may be the end of an earlier copy */
+        if (bytes > 0) memcpy(batch->copy, rest.at, bytes);
+        rest = (struct lockstep_wire){.at = batch->copy, .end = batch->copy + bytes};
+    }
+
+    batch->rest = rest;
     if (batch->call->queue == NULL) call_enqueue(batch->call, &call_api(batch->call)->waiting);
     return 0;
 }
@@ -268,8 +278,9 @@ static int stream_propose_batch(struct batch *batch, struct pb_list commands)
     for (struct pb_list rest = commands; pb_next(&commands, &request); rest = commands) {
         int rc = call->stream->ending != 0 ? call->stream->ending : batch_propose_command(batch, &request);
         batch->waits_for_answers = stream_waits_for_answers(batch, rc);
-        const bool waits_for_space = rc == LOCKSTEP_EFULL && (call->may_wait || stream_window_is_full(call));
-        if (waits_for_space || batch->waits_for_answers) return batch_postpone(batch, rest.rest);
+        const bool waits_for_space =
+            rc == LOCKSTEP_EFULL && !call->is_overloaded && (call->may_wait || stream_awaits_forward(call));
+        if (rc == TURN_LATER || waits_for_space || batch->waits_for_answers) return batch_postpone(batch, rest.rest);
         if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(call_api(call)->node))
             return batch_postpone(batch, rest.rest);
 
@@ -387,9 +398,9 @@ static void stream_end(struct call *call)
         }
 
         /* The node still holds this batch's tag, so stream_answered() frees the batch after the last answer. */
-        pool_give(&call->connection->held, batch->rest);
+        pool_give(&call->connection->held, batch->copy);
         pool_give(&call->connection->answers, batch->results);
-        batch->rest = batch->results = NULL;
+        batch->copy = batch->results = NULL;
         work_abandon(api, batch->work);
         batch->call = NULL;
     }
@@ -397,18 +408,15 @@ static void stream_end(struct call *call)
 
 /* A command of a batch has left the node. The size of a single command is not kept, so the client's quota gets the
  * bytes back when the batch has no command in the node. */
-static void batch_count_answer(struct work *work)
+static void batch_count_answer(struct api *api, struct work *work, const struct reply *outcome)
 {
-    uint64_t *used = work->connection->quota->used;
     lk_assert(work->batch->outstanding > 0);
-
     work->connection->asked--;
-    used[QUOTA_COMMANDS]--;
     work->batch->outstanding--;
-    if (work->batch->outstanding > 0) return;
 
-    used[QUOTA_COMMAND_BYTES] -= work->bytes;
-    work->bytes = 0;
+    const size_t freed_bytes = work->batch->outstanding == 0 ? work->bytes : 0;
+    work->bytes -= freed_bytes;
+    turn_finish(api, work->flow, freed_bytes, outcome);
 }
 
 /* Record the outcome of one command. The node answers in order, so the outcome belongs to the batch's oldest
@@ -417,7 +425,7 @@ void stream_answered(struct api *api, uint32_t work, const struct reply *outcome
 {
     struct batch *batch = api->works[work].batch;
     struct call *call = batch->call;
-    batch_count_answer(&api->works[work]);
+    batch_count_answer(api, &api->works[work], outcome);
 
     if (call == NULL) {
         struct connection *connection = api->works[work].connection;
@@ -447,19 +455,23 @@ static bool stream_propose_postponed(struct call *call)
     while (call->stream->unproposed != NULL) {
         struct batch *batch = call->stream->unproposed;
         if (call->stream->ending == 0 && !stream_has_space(call, batch->message_bytes)) return true;
-        if (stream_propose_batch(batch, PB_ITEMS_IN(batch->rest, batch->rest_bytes)) != 0) {
+        if (stream_propose_batch(batch, PB_ITEMS_IN(batch->rest.at, (size_t)(batch->rest.end - batch->rest.at))) != 0) {
             stream_fail_memory(call);
             return true;
         }
 
         /* Only a limit of this stream or client leaves capacity for other streams. */
-        if (!batch->complete)
-            return batch->waits_for_answers || stream_window_is_full(call) || has_reached_limit(call->connection);
+        if (!batch->complete) return batch->waits_for_answers || stream_awaits_forward(call) || turn_is_awaited(call);
     }
 
     call_enqueue(call, NULL);
     stream_answer_due(call);
     return true;
+}
+
+static void stream_resume(struct call *call)
+{
+    (void)stream_propose_postponed(call);
 }
 
 void stream_propose_waiting(struct api *api)
@@ -468,7 +480,8 @@ void stream_propose_waiting(struct api *api)
     struct call *last = TAILQ_LAST(&api->waiting, call_queue), *call = TAILQ_FIRST(&api->waiting);
     while (call != NULL) {
         struct call *next = call == last ? NULL : TAILQ_NEXT(call, queue_link);
-        if (!stream_propose_postponed(call)) return;
+        const bool sleeps = turn_is_awaited(call) && call->stream->ending == 0;
+        if (!sleeps && !stream_propose_postponed(call)) return;
         call = next;
     }
 }
@@ -487,6 +500,7 @@ void stream_forget(struct api *api)
 const struct method method_propose_stream = {
     .message = stream_message,
     .half_close = stream_answer_due,
+    .resume = stream_resume,
     .writable = stream_answer_due,
     .end = stream_end,
     .state_bytes = sizeof(struct propose_stream),

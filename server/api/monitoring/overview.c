@@ -391,7 +391,7 @@ static void view_clients(struct view *view)
         text_printable(to->name, QUOTA_CLIENT_BYTES, from->client, strlen(from->client));
         to->connections = from->used[QUOTA_CONNECTIONS];
         to->streams = from->used[QUOTA_STREAMS];
-        to->commands = from->used[QUOTA_COMMANDS];
+        to->commands = from->commands.pending;
         to->queries = from->used[QUOTA_QUERIES];
         to->memory_bytes = from->memory.bytes;
         to->quota = response_text(largest[i].limit);

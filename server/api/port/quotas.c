@@ -22,8 +22,7 @@
 #include "statemachine/runner/channel.h"
 
 enum {
-    QUOTA_QUANTUM_NS = 250000,       /* the credit that a client receives in each round */
-    QUOTA_ASKING_NS = 1000 * API_MS, /* how long streams yield after a unary request */
+    QUOTA_QUANTUM_NS = 250000, /* the credit that a client receives in each round */
     /* Debt beyond this is forgiven. Serving one connection takes that long only if the thread was descheduled, which
      * is not the client's fault. */
     QUOTA_DEBT_NS_MAX = 10 * API_MS,
@@ -35,11 +34,10 @@ static const struct {
 } quota_kinds[] = {
     [QUOTA_CONNECTIONS] = {"connections", "connections"},
     [QUOTA_STREAMS] = {"streams", "streams and watchers"},
-    [QUOTA_COMMANDS] = {"commands", "waiting commands"},
     [QUOTA_COMMAND_BYTES] = {"command bytes", "bytes of waiting commands"},
     [QUOTA_QUERIES] = {"queries", "waiting queries"},
     [QUOTA_QUERY_BYTES] = {"query bytes", "bytes of waiting queries"},
-    [QUOTA_FORWARDS] = {NULL, "waiting requests at a follower"},
+    [QUOTA_FORWARDS] = {NULL, "waiting queries at a follower"},
     [QUOTA_MEMORY] = {"memory", "bytes of memory"},
     [QUOTA_SESSIONS] = {NULL, "sessions"},
 };
@@ -60,7 +58,6 @@ void quotas_open(struct api *api)
     const uint64_t wholes[QUOTA_SESSIONS] = {
         [QUOTA_CONNECTIONS] = api->options.connections_max,
         [QUOTA_STREAMS] = API_WATCHERS_MAX,
-        [QUOTA_COMMANDS] = api->options.proposals_max,
         [QUOTA_COMMAND_BYTES] = node_ring_share(node_options_of(api->node)->ring_bytes),
         [QUOTA_QUERIES] = api->options.queries_max,
         [QUOTA_QUERY_BYTES] = 4 << 20, /* the default capacity for parked queries */
@@ -85,59 +82,19 @@ uint64_t quota_limit(const struct api *api, enum quota_kind kind)
     return quota_share_of(api, quota_share_of(api, node_sessions(api->node)->sessions_max));
 }
 
-/* Whether this node is not the leader, and the client has at least `limit` requests pending. */
-static bool quota_forwards_reach(const struct connection *connection, uint64_t limit)
-{
-    const struct node *node = connection->api->node;
-    const uint64_t *used = connection->quota->used;
-    return used[QUOTA_COMMANDS] + used[QUOTA_QUERIES] >= limit && node_leader(node) != node_options_of(node)->self;
-}
-
 enum quota_kind quota_reached(const struct connection *connection, bool is_query, size_t request_bytes)
 {
+    const struct node *node = connection->api->node;
     const uint64_t *used = connection->quota->used, *limits = connection->api->quotas.limits;
-    enum quota_kind count = is_query ? QUOTA_QUERIES : QUOTA_COMMANDS;
-    enum quota_kind bytes = is_query ? QUOTA_QUERY_BYTES : QUOTA_COMMAND_BYTES;
 
-    if (used[count] >= limits[count]) return count;
-
-    /* The request that crosses the byte limit is still admitted, so that a small quota cannot block a large request
+    /* The request that crosses a byte limit is still admitted, so that a small quota cannot block a large request
      * forever. */
-    if (used[bytes] >= limits[bytes] && request_bytes > 0) return bytes;
-    return quota_forwards_reach(connection, limits[QUOTA_FORWARDS]) ? QUOTA_FORWARDS : QUOTA_NONE;
-}
+    if (!is_query) return used[QUOTA_COMMAND_BYTES] >= limits[QUOTA_COMMAND_BYTES] ? QUOTA_COMMAND_BYTES : QUOTA_NONE;
+    if (used[QUOTA_QUERIES] >= limits[QUOTA_QUERIES]) return QUOTA_QUERIES;
+    if (used[QUOTA_QUERY_BYTES] >= limits[QUOTA_QUERY_BYTES] && request_bytes > 0) return QUOTA_QUERY_BYTES;
 
-void quota_note_request(const struct connection *connection)
-{
-    struct quotas *all = &connection->api->quotas;
-
-    /* If the previous request came from a different client, that client becomes the most recent "other" one. */
-    if (all->asker != connection->quota) all->others_until_ns = all->asker_until_ns;
-    all->asker = connection->quota;
-    all->asker_until_ns = api_now_ns(connection->api) + QUOTA_ASKING_NS;
-}
-
-/* Whether a different client has made a unary request within the last QUOTA_ASKING_NS. */
-static bool quota_others_are_active(const struct connection *connection)
-{
-    const struct quotas *all = &connection->api->quotas;
-    return api_now_ns(connection->api) < (all->asker == connection->quota ? all->others_until_ns : all->asker_until_ns);
-}
-
-/* The part of a limit that streams may use. Streams can wait, so they leave the last eighth to unary calls, which
- * would be rejected. */
-static uint64_t quota_for_streams(uint64_t limit)
-{
-    return limit - limit / 8;
-}
-
-bool quota_holds_streams(const struct connection *connection)
-{
-    const uint64_t *used = connection->quota->used, *limits = connection->api->quotas.limits;
-    if (used[QUOTA_COMMANDS] > limits[QUOTA_COMMANDS] / 4 && quota_others_are_active(connection)) return true;
-    return used[QUOTA_COMMANDS] >= quota_for_streams(limits[QUOTA_COMMANDS]) ||
-           used[QUOTA_COMMAND_BYTES] >= quota_for_streams(limits[QUOTA_COMMAND_BYTES]) ||
-           quota_forwards_reach(connection, quota_for_streams(limits[QUOTA_FORWARDS]));
+    const bool fills_forwards = used[QUOTA_QUERIES] >= limits[QUOTA_FORWARDS];
+    return fills_forwards && node_leader(node) != node_options_of(node)->self ? QUOTA_FORWARDS : QUOTA_NONE;
 }
 
 struct quota_text quota_refusal(const struct connection *connection, enum quota_kind kind)
@@ -175,6 +132,7 @@ static struct quota *quota_find(struct api *api, const char *client, enum quota_
     fresh->is_named = holder == QUOTA_OF_NAME;
     fresh->is_unidentified = holder == QUOTA_OF_UNIDENTIFIED;
     pool_open_part(&fresh->memory, &api->pool, quota_limit(api, QUOTA_MEMORY));
+    pacer_group_open(&api->pacer, &fresh->commands, &api->pacer.node, quota_limit(api, QUOTA_COMMAND_BYTES));
     TAILQ_INIT(&fresh->dirty);
     TAILQ_INIT(&fresh->idle);
     TAILQ_INIT(&fresh->unidentified);
@@ -223,7 +181,6 @@ void quota_leave(struct connection *connection)
     quota->references--;
     if (quota->references > 0) return;
 
-    if (connection->api->quotas.asker == quota) connection->api->quotas.asker = NULL;
     tdelete(quota, &connection->api->quotas.tree, quota_compare);
     pool_close(&quota->memory);
     free(quota);
@@ -238,6 +195,7 @@ static struct quota_use quota_use_of(const struct quotas *quotas, const struct q
     for (unsigned kind = 0; kind <= QUOTA_MEMORY; kind++) {
         if (quota_kinds[kind].name == NULL) continue;
         uint64_t used = kind == QUOTA_MEMORY ? quota->memory.bytes : quota->used[kind];
+        if (kind == QUOTA_COMMAND_BYTES) used = MAX(used, quota->commands.pending_bytes);
         uint32_t percent = used > 0 ? (uint32_t)(100 * used / MIN(quotas->limits[kind], quotas->wholes[kind])) : 0;
         if (percent > use.percent) use = (struct quota_use){quota, quota_kinds[kind].name, percent};
     }
@@ -247,6 +205,8 @@ static struct quota_use quota_use_of(const struct quotas *quotas, const struct q
 static bool quota_use_exceeds(struct quota_use a, struct quota_use b)
 {
     if (a.percent != b.percent) return a.percent > b.percent;
+    if (a.quota->commands.pending != b.quota->commands.pending)
+        return a.quota->commands.pending > b.quota->commands.pending;
     return a.quota->used[QUOTA_CONNECTIONS] > b.quota->used[QUOTA_CONNECTIONS];
 }
 

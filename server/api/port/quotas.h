@@ -9,6 +9,7 @@
 
 #include "proto/pool.h"
 #include "server/api/port/unidentified.h"
+#include "server/pacer/pacer.h"
 
 struct connection;
 struct api;
@@ -17,12 +18,11 @@ enum { QUOTA_CLIENT_BYTES = 64 };
 
 enum quota_kind {
     QUOTA_CONNECTIONS,
-    QUOTA_STREAMS, /* streaming calls, which include watchers; and calls that wait for deferred replies */
-    QUOTA_COMMANDS,
-    QUOTA_COMMAND_BYTES,
+    QUOTA_STREAMS,       /* streaming calls, which include watchers; and calls that wait for deferred replies */
+    QUOTA_COMMAND_BYTES, /* applies separately to the commands that take turns, and to the urgent ones */
     QUOTA_QUERIES,
     QUOTA_QUERY_BYTES,
-    QUOTA_FORWARDS, /* commands and queries together, at a follower */
+    QUOTA_FORWARDS, /* queries at a follower */
     QUOTA_MEMORY,   /* counted by the pool */
     QUOTA_SESSIONS, /* counted by the replicated table of sessions */
     QUOTA_NONE,
@@ -44,6 +44,7 @@ struct quota {
     uint32_t references;  /* connections, including closed connections that wait for the node */
 
     uint64_t used[QUOTA_FORWARDS]; /* current usage by enum quota_kind; later kinds are counted elsewhere */
+    struct pacer_group commands;   /* those that take turns; their bytes are not in `used` */
     struct pool memory;
     struct json_client json;
 
@@ -63,11 +64,6 @@ struct quotas {
     int64_t unidentified_lead_ns;  /* how much more time the unidentified connections have had than the clients */
     TAILQ_HEAD(, connection) idle; /* of all clients, the oldest first */
     uint64_t quiet_until_ns;       /* rate limit for logging rejected connections */
-
-    /* Enough to tell in O(1) whether any other client has recently made a unary request. */
-    const struct quota *asker; /* the client of the latest unary request */
-    uint64_t asker_until_ns;   /* until when that client counts as active */
-    uint64_t others_until_ns;  /* the same for the latest request of any other client */
 };
 
 enum connection_queue {
@@ -98,15 +94,8 @@ const char *quota_name(const struct quota *quota);
 /* How much a client may use; UINT64_MAX = only the node's own limit applies. */
 uint64_t quota_limit(const struct api *api, enum quota_kind kind);
 
-/* The limit that forbids another command or query of this size for the connection's client, or QUOTA_NONE. */
+/* The limit that forbids another urgent command, or a query of this size, for the connection's client, or QUOTA_NONE. */
 enum quota_kind quota_reached(const struct connection *connection, bool is_query, size_t request_bytes);
-
-/* Whether the client's streams must wait. They leave an eighth of the quota to unary calls, which cannot wait.
- * While other clients make unary requests, streams get only a quarter of the command quota. */
-bool quota_holds_streams(const struct connection *connection);
-
-/* Record a unary command or query, so that other clients' streams yield. */
-void quota_note_request(const struct connection *connection);
 
 /* Count a rejection, and return a message that names the client and the limit. */
 struct quota_text quota_refusal(const struct connection *connection, enum quota_kind kind);
@@ -118,7 +107,7 @@ struct quota_use {
     uint32_t percent;
 };
 
-/* Find the clients with the highest percentages, and among equals those with the most connections. Returns their
+/* Find the clients with the highest percentages, and among equals those with the most pending commands and connections. Returns their
  * number.
  * Visits every client, so call this only when an operator asks. */
 size_t quotas_largest(const struct quotas *quotas, struct quota_use *ret, size_t capacity);

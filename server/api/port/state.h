@@ -24,6 +24,7 @@
 #include "server/api/port/backlog.h"
 #include "server/api/port/quotas.h"
 #include "server/api/port/unidentified.h"
+#include "server/pacer/pacer.h"
 
 enum {
     API_MS = 1000000,                /* ns */
@@ -40,7 +41,8 @@ enum {
     API_CONN_SEND_BYTES_MAX = 16 << 20, /* the same, for all calls of a connection together */
     /* Answers of a connection's streams that are incomplete or wait for earlier answers. */
     API_CONN_ANSWER_BYTES_MAX = 128 << 20,
-    API_CONN_SHARE = 4,            /* a connection may use 1/4 of the node's capacity for commands and queries */
+    API_CONN_SHARE = 4,            /* a connection may use 1/4 of the node's capacity for queries */
+    API_FLOWS_MAX = 8,             /* methods of a connection whose commands are paced separately */
     API_IN_BYTES = 65536,          /* bytes per read */
     API_SLICE_BYTES = 8192,        /* bytes handled before checking whether the iteration's time is over */
     API_OUT_BYTES = 262144,        /* bytes written to a connection at a time */
@@ -84,6 +86,12 @@ struct http_output {
     uint8_t *bytes; /* memory of the pool; NULL: no answer waits */
     size_t first, end;
     struct buffer rest; /* sent after `bytes`, which is over-allocated to charge this to the quota */
+};
+
+/* The commands of one method on one connection. */
+struct flow {
+    uintptr_t method; /* identifies the method; 0: this flow was never used */
+    struct pacer_group group;
 };
 
 /* A client connection. An idle gRPC connection holds this struct, nghttp2's session (about 40 KiB) and no buffers. */
@@ -135,6 +143,7 @@ struct connection {
 
     /* Commands and queries of this connection in the node, including those of ended calls. */
     uint32_t asked, asked_queries;
+    struct flow flows[API_FLOWS_MAX];
 
     uv_write_t write;
     uint8_t *write_bytes; /* the bytes that libuv is writing */
@@ -228,6 +237,7 @@ struct api {
     uint32_t work_count;    /* capacity of `works` */
     uint32_t works_used;    /* the free list ends here, and the later works are not touched yet */
     uint32_t works_waiting; /* works whose call is still open */
+    struct pacer pacer;
 
     /* The handlers. */
     struct call_queue waiting; /* streams that wait for space in the node, the oldest first */

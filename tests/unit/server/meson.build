@@ -147,6 +147,7 @@ foreach name : [
   'requests',
   'shards',
   'stream',
+  'turns',
   'watch',
 ]
   test(

@@ -244,6 +244,12 @@ bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MA
     return false;
 }
 
+uint64_t node_commit_estimate_ns(const struct node *node)
+{
+    (void)node;
+    return 0;
+}
+
 uint32_t node_retry_after_ms(const struct node *node)
 {
     (void)node;

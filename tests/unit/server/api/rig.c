@@ -51,6 +51,7 @@ void rig_init(struct rig *rig)
                                         .grpc_message_bytes_max = 4 << 20,
                                         .proposals_max = 1024,
                                         .queries_max = 64,
+                                        .window_min = FAKE_ASKED_MAX, /* the fake node answers when it is told to */
                                         .log = log_nothing};
     pool_open(&rig->pool, 256 << 20);
     fake_node_init(&rig->node);

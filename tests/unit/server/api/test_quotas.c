@@ -55,11 +55,10 @@ static const struct {
     uint64_t limit;
     const char *path, *refusal;
 } kinds[] = {
-    {QUOTA_COMMANDS, 1, LOCKSTEP "Propose", "client 127.0.0.2 has reached its quota of 1 waiting commands;"},
-    {QUOTA_COMMAND_BYTES, 2, LOCKSTEP "Propose", "2 bytes of waiting commands"},
+    {QUOTA_COMMAND_BYTES, 2, LOCKSTEP "OpenSession", "client 127.0.0.2 has reached its quota of 2 bytes of waiting"},
     {QUOTA_QUERIES, 1, LOCKSTEP "Query", "1 waiting queries"},
     {QUOTA_QUERY_BYTES, 2, LOCKSTEP "Query", "2 bytes of waiting queries"},
-    {QUOTA_FORWARDS, 1, LOCKSTEP "Query", "1 waiting requests at a follower"},
+    {QUOTA_FORWARDS, 1, LOCKSTEP "Query", "1 waiting queries at a follower"},
     {QUOTA_STREAMS, 1, LOCKSTEP "ProposeStream", "1 streams and watchers"},
 };
 
@@ -80,10 +79,10 @@ TEST_LOOP(a_limit_counts_all_connections_of_a_client_and_no_others, 0, sizeof ki
     rig_close(&rig);
 }
 
-TEST_LOOP(a_stream_waits_for_its_quota_which_a_closed_connection_still_uses, 0, 2)
+TEST(a_stream_waits_for_its_quota_which_a_closed_connection_still_uses)
 {
     set_up();
-    rig.api->quotas.limits[kinds[_i].kind] = kinds[_i].limit;
+    TAILQ_FIRST(&rig.api->quotas.idle)->quota->commands.bytes_max = 2; /* of `greedy` */
     ask(greedy, 0, LOCKSTEP "ProposeStream");
     client_close(greedy);
     client_close(twin);
@@ -107,26 +106,6 @@ TEST(the_session_of_a_client_without_a_name_counts_for_its_address) /* E9 */
     ck_assert_uint_eq(asked->command.payload_bytes, strlen("127.0.0.3"));
     ck_assert_mem_eq(asked->bytes, "127.0.0.3", asked->command.payload_bytes);
     answer_all();
-    rig_close(&rig);
-}
-
-TEST(streams_leave_space_for_the_same_clients_unary_calls)
-{
-    set_up();
-    rig.api->quotas.limits[QUOTA_COMMANDS] = 8;
-    for (unsigned i = 0; i < 8; i++) ask(greedy, i, LOCKSTEP "ProposeStream");
-    ck_assert_uint_eq(ask(twin, 0, LOCKSTEP "Propose")->ends, 0);
-    rig_close(&rig);
-}
-
-TEST_LOOP(streams_yield_only_while_another_client_asks, 0, 2)
-{
-    set_up();
-    rig.api->quotas.limits[QUOTA_COMMANDS] = 8;
-    ask(_i == 0 ? twin : honest, 0, LOCKSTEP "Query");
-    ask(twin, 1, LOCKSTEP "Query");
-    for (unsigned i = 0; i < 8; i++) ask(greedy, i, LOCKSTEP "ProposeStream");
-    ck_assert_uint_eq(rig.node.asked_count - 2, _i == 0 ? 7 : 3);
     rig_close(&rig);
 }
 

@@ -809,20 +809,6 @@ TEST(a_query_that_runs_counts_until_it_is_answered)
     rig_close(&rig);
 }
 
-TEST(proposals_are_bounded)
-{
-    rig_init(&rig);
-    rig.options.proposals_max = 16; /* a connection's share: 4 */
-    rig_open(&rig);
-    client = client_open(&rig, 0);
-    for (unsigned i = 0; i < 7; i++) propose(i, "x");
-    rig_settle(&rig);
-    ck_assert_uint_eq(rig.node.asked_count, 4);
-    ck_assert_int_eq(seen(6)->status, GRPC_RESOURCE_EXHAUSTED);
-    ck_assert_str_eq(seen(6)->outcome, "not-appended");
-    rig_close(&rig);
-}
-
 TEST(a_stopping_api_server_finishes_what_runs_and_says_goaway)
 {
     set_up();

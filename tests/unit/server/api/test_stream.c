@@ -349,48 +349,6 @@ TEST(what_a_session_answers_is_a_result_and_the_stream_goes_on) /* E10 */
     rig_close(&rig);
 }
 
-TEST(many_streams_of_one_connection_leave_space_for_others)
-{
-    rig_init(&rig);
-    rig.options.proposals_max = 64; /* a connection's share: 16 */
-    rig_open(&rig);
-    client = client_open(&rig, 0);
-    uint8_t bytes[256];
-    struct grpc_client_call *calls[4];
-    for (unsigned i = 0; i < 4; i++) {
-        client->calls[i] = (struct client_call){0};
-        ck_assert_int_eq(grpc_client_start(client->grpc, STREAM, 0, NULL, 0, &client->calls[i], &calls[i]), 0);
-        client->calls[i].call = calls[i];
-        ck_assert_int_eq(grpc_client_message(calls[i], bytes, message_of(bytes, 10 * i, 10)), 0);
-    }
-    rig_settle(&rig);
-    ck_assert_uint_eq(rig.node.asked_count, 16);
-    const struct pb_propose_request request = {.command = {"x", 1}};
-    size_t n = (size_t)(pb_write(bytes, &request) - (char *)bytes);
-    rig_call(client, 4, "/lockstep.v1.Lockstep/Propose", bytes, n, 0);
-    rig_settle(&rig);
-    ck_assert_int_eq(client->calls[4].status, GRPC_RESOURCE_EXHAUSTED);
-    ck_assert_str_eq(client->calls[4].retry_after, "25");
-    struct client *other = client_open(&rig, 1);
-    rig_call(other, 0, "/lockstep.v1.Lockstep/Propose", bytes, n, 0);
-    rig_settle(&rig);
-    ck_assert_uint_eq(rig.node.asked_count, 17);
-    /* A cancelled stream keeps its share until its commands are answered. */
-    grpc_client_cancel(calls[0]);
-    client->calls[0].call = NULL;
-    rig_call(client, 4, "/lockstep.v1.Lockstep/Propose", bytes, n, 0);
-    rig_settle(&rig);
-    ck_assert_int_eq(client->calls[4].status, GRPC_RESOURCE_EXHAUSTED);
-    while (rig.node.answered_count < rig.node.asked_count) {
-        fake_answer(&rig.node, 1, 0);
-        rig_settle(&rig);
-    }
-    ck_assert_uint_eq(rig.node.position, 41); /* 40 commands of the streams and one of the other client */
-    for (unsigned i = 1; i < 4; i++) ck_assert_uint_eq(client->calls[i].messages, 1);
-    ck_assert_uint_eq(other->calls[0].messages, 1);
-    rig_close(&rig);
-}
-
 TEST(an_answer_stays_below_what_clients_take_and_says_which_replies_are_left_out)
 {
     set_up();

@@ -1,0 +1,186 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_turns.c - admission control applies to every kind of call. The simulator tests the rule itself.
+ * Each test starts with a node that has no space in its window. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/api/http/http.h"
+#include "tests/unit/server/api/rig.h"
+
+#define COUNTER "/test.v1.Counter/"
+#define XX      slice_of("xx") /* a valid message of any type: a number in the unknown field 15 */
+
+enum { FIRST_WINDOW = 4, SECOND_NS = 1000 * API_MS };
+enum way { PROPOSE, PROPOSE_WITHOUT_RETRIES, STREAM, SERVICE, SERVICE_STREAM, ENTITY, WAYS };
+
+static struct rig rig;
+static struct client *const greedy = &rig.clients[0], *const polite = &rig.clients[1];
+static struct service_table *service;
+
+static struct client_call *start(struct client *client, unsigned index, const char *path, struct slice request,
+                                 uint64_t timeout_ns, const char *const *metadata)
+{
+    struct client_call *call = rig_request(client, index, path, request, timeout_ns, metadata);
+    rig_settle(&rig);
+    return call;
+}
+
+/* Start a call with one command. */
+static struct client_call *send_by(enum way way, struct client *client, unsigned index, uint64_t timeout_ns)
+{
+    const struct pb_ask_request ask = {.address = slice_of("order/1"), .message = slice_of("place")};
+    const char *const *no_retries = METADATA("lockstep-retry", "no");
+
+    switch (way) {
+    case STREAM:
+        return start(client, index, rpc_path(RPC_PROPOSE_STREAM), rig_wrap(RPC_PROPOSE_STREAM, 0, XX), timeout_ns,
+                     NULL);
+    case SERVICE: return start(client, index, COUNTER "Add", XX, timeout_ns, NULL);
+    case SERVICE_STREAM: return start(client, index, COUNTER "AddEach", XX, timeout_ns, NULL);
+    case ENTITY: return start(client, index, pb_method_of(KIND_ASK)->path, ENCODED(ask), timeout_ns, NULL);
+    default:
+        return start(client, index, rpc_path(RPC_PROPOSE), rig_wrap(RPC_PROPOSE, 0, XX), timeout_ns,
+                     way == PROPOSE ? NULL : no_retries);
+    }
+}
+
+static void answer(uint32_t count, int error)
+{
+    fake_answer(&rig.node, count, error);
+    rig_settle(&rig);
+}
+
+static void begin(void)
+{
+    char why[256];
+    rig_init(&rig);
+    rig.options.window_min = 0;
+    rig_open(&rig);
+    ck_assert_int_eq(service_table_make(lockstep_machine.service, &service, why, sizeof why), 0);
+    rig.node.service = service;
+    rig.node.status.runner.started = rig.node.status.runner.has_entities = true;
+
+    client_open(&rig, 0);
+    rig.host = 1;
+    client_open(&rig, 1);
+    for (unsigned i = 0; i < FIRST_WINDOW; i++) send_by(PROPOSE, greedy, CLIENT_CALLS_MAX - 1 - i, 0);
+    ck_assert_uint_eq(rig.node.asked_count, FIRST_WINDOW);
+}
+
+static void finish(void)
+{
+    rig_close(&rig);
+    free(service);
+}
+
+TEST_FIXTURE(begin, finish);
+
+TEST_LOOP(command_waits_outside_the_log_until_its_turn, 0, WAYS)
+{
+    const struct client_call *call = send_by((enum way)_i, greedy, 0, 0);
+    rig_wait(&rig, 2000);
+    ck_assert_uint_eq(rig.node.asked_count, FIRST_WINDOW);
+
+    answer(FIRST_WINDOW, 0);
+    answer(1, 0);
+    ck_assert(call->ends == 1 && call->status == GRPC_OK);
+}
+
+TEST_LOOP(command_that_cannot_be_served_in_time_is_rejected_and_never_proposed, 0, WAYS)
+{
+    const struct client_call *call = send_by((enum way)_i, greedy, 0, SECOND_NS);
+    rig_wait(&rig, 450);
+    ck_assert_uint_eq(call->ends, 0);
+    rig_wait(&rig, 150);
+
+    ck_assert(call->ends == 1 && call->status == GRPC_RESOURCE_EXHAUSTED);
+    ck_assert_str_eq(call->outcome, "not-appended");
+    ck_assert_str_eq(call->retry_after, "250");
+    ck_assert_str_eq(call->message, CALL_OVERLOADED);
+
+    answer(FIRST_WINDOW, 0);
+    ck_assert_uint_eq(fake_open_count(&rig.node), 0);
+}
+
+TEST_LOOP(cancelled_call_gives_up_its_turn, 0, WAYS)
+{
+    send_by((enum way)_i, polite, 0, 0);
+    client_close(polite);
+    rig_settle(&rig);
+
+    answer(FIRST_WINDOW, 0);
+    ck_assert_uint_eq(fake_open_count(&rig.node), 0);
+}
+
+TEST_LOOP(stopping_node_rejects_the_waiting_commands, 0, WAYS)
+{
+    const struct client_call *call = send_by((enum way)_i, greedy, 0, 0);
+    api_stop(rig.api);
+    rig_settle(&rig);
+
+    ck_assert(call->ends == 1 && call->status == GRPC_UNAVAILABLE);
+    ck_assert_str_eq(call->outcome, "not-appended");
+}
+
+TEST_LOOP(rejection_does_not_hide_an_earlier_attempt_with_an_unknown_outcome, 0, 2)
+{
+    answer(FIRST_WINDOW, 0);
+    const char *path = _i == 0 ? rpc_path(RPC_PROPOSE) : COUNTER "Add";
+    const struct client_call *call = start(polite, 0, path, XX, 2 * SECOND_NS, METADATA("idempotency-key", "k"));
+    for (unsigned i = 0; i < 2 * FIRST_WINDOW; i++) send_by(PROPOSE, greedy, i, 0);
+    rig_wait(&rig, 400); /* which shrinks the window */
+    answer(1, LOCKSTEP_EUNKNOWN);
+
+    RIG_RUN_UNTIL(&rig, call->ends == 1);
+    ck_assert_int_eq(call->status, (_i == 0 ? GRPC_ABORTED : GRPC_UNAVAILABLE));
+    ck_assert_str_eq(call->outcome, "");
+}
+
+TEST(batch_that_does_not_wait_is_cut_off_without_a_gap)
+{
+    const struct pb_propose_request commands[3] = {{.command = XX}, {.command = XX}, {.command = XX}};
+    const struct client_call *call =
+        start(greedy, 0, rpc_path(RPC_PROPOSE_STREAM),
+              ENCODED((struct pb_propose_stream_request){PB_ITEMS(commands, 3)}), 0, METADATA("lockstep-wait", "no"));
+
+    /* Errors do not count as answers. They leave a window of one, so only the first command gets a turn. */
+    rig_wait(&rig, 400);
+    answer(FIRST_WINDOW, LOCKSTEP_EINVAL);
+    rig_wait(&rig, 600);
+    answer(1, 0);
+
+    ck_assert_uint_eq(fake_open_count(&rig.node), 0);
+    ck_assert_int_eq(call->status, GRPC_RESOURCE_EXHAUSTED);
+    struct pb_list results = PB_ITEMS_IN(call->last, call->last_bytes);
+    for (unsigned i = 0; i < 3; i++) {
+        struct pb_propose_result result;
+        ck_assert(pb_next(&results, &result));
+        ck_assert_uint_eq(result.outcome, i == 0 ? OUTCOME_APPLIED : OUTCOME_NOT_APPENDED);
+    }
+}
+
+TEST_LOOP(other_client_or_method_does_not_wait_behind_a_flood, 0, 2)
+{
+    for (unsigned i = 1; i < 40; i++) send_by(PROPOSE, greedy, i, 0);
+    const struct client_call *call = _i == 0 ? send_by(PROPOSE, polite, 0, 0) : send_by(SERVICE, greedy, 0, 0);
+
+    for (unsigned answers = 0; call->ends == 0; answers++) {
+        ck_assert_uint_lt(answers, FIRST_WINDOW + 2);
+        rig_wait(&rig, 50);
+        answer(1, 0);
+    }
+    ck_assert_int_eq(call->status, GRPC_OK);
+}
+
+TEST(sessions_workers_and_operators_need_no_turn)
+{
+    const struct slice renewal = ENCODED((struct pb_keep_alive_request){7});
+    const enum pb_kind kinds[] = {KIND_RENEW, KIND_FINISH, KIND_FAIL, KIND_SET_LIMITS};
+
+    start(greedy, 0, rpc_path(RPC_KEEP_ALIVE), renewal, 0, NULL);
+    for (unsigned i = 0; i < 4; i++) start(greedy, 1 + i, pb_method_of(kinds[i])->path, XX, 0, NULL);
+    service->methods[0].needs_operate = true;
+    send_by(SERVICE, greedy, 5, 0);
+
+    ck_assert_uint_eq(rig.node.asked_count, FIRST_WINDOW + 6);
+}
