@@ -10,6 +10,8 @@
 #include "proto/validator.h"
 
 #include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
 
 #include "base/text.h"
 #include "proto/descriptors.h"
@@ -31,6 +33,7 @@ struct validator_field {
     uint64_t owner; /* the type that has the field */
     uint32_t number;
     enum content content;
+    bool is_singular;
     struct slice name;
     uint64_t type;          /* of a message or a group */
     struct validator inner; /* the fields of that type */
@@ -77,6 +80,7 @@ static void validator_add_field(struct validator_maker *maker, uint64_t owner, s
 {
     const enum content content = validator_content_of(field, maker->is_proto3);
     const uint32_t number = (uint32_t)descriptor_value(field, DESCRIPTOR_FIELD_NUMBER);
+    const bool is_singular = descriptor_value(field, DESCRIPTOR_FIELD_LABEL) != DESCRIPTOR_LABEL_REPEATED;
     struct slice type = descriptor_field(field, DESCRIPTOR_FIELD_TYPE_NAME);
     if (content == CONTENT_ANY || number == 0) return; /* nothing to check, so treat the field as unknown */
 
@@ -85,6 +89,7 @@ static void validator_add_field(struct validator_maker *maker, uint64_t owner, s
         maker->fields[maker->count] = (struct validator_field){.owner = owner,
                                                                .number = number,
                                                                .content = content,
+                                                               .is_singular = is_singular,
                                                                .name = descriptor_field(field, DESCRIPTOR_NAME),
                                                                .type = validator_hash(0, type)};
     maker->count++;
@@ -205,12 +210,38 @@ static bool validator_take_short(struct lockstep_wire *wire, uint64_t *ret)
     return lockstep_wire_take_varint(wire, ret) && wire->at - begin <= 5 && *ret <= UINT32_MAX;
 }
 
+/* The singular message fields that a message has had so far, with a bit for each field of its type. */
+struct validator_seen {
+    bool is_cleared; /* most messages have no such field, and never touch the bits */
+    uint8_t bits[VALIDATOR_FIELDS_MAX / 8];
+};
+
+/* Note a field, and return whether it is a message that has occurred before. Protobuf merges the two, but protobuf-c
+ * drops the numbers of the first, and a handler that uses lockstep/wire.h sees only one. */
+static bool validator_is_split(struct validator type, const struct validator_field *field, struct validator_seen *seen)
+{
+    if (field->content != CONTENT_MESSAGE || !field->is_singular) return false;
+
+    const size_t rank = (size_t)(field - type.fields);
+    if (rank >= VALIDATOR_FIELDS_MAX) return false;
+    if (!seen->is_cleared) memset(seen->bits, 0, MIN(type.count / 8 + 1, sizeof seen->bits));
+    seen->is_cleared = true;
+
+    const uint8_t bit = (uint8_t)(1 << rank % 8);
+    const bool was_seen = (seen->bits[rank / 8] & bit) != 0;
+    seen->bits[rank / 8] |= bit;
+    return was_seen;
+}
+
 /* Check the fields of a message if `group` is 0, and otherwise those of the proto2 group with that field number, up
  * to the end tag. On an error, *ret_name, which must start empty, names the field. */
 static const char *validator_check_fields(struct validator type, struct lockstep_wire *wire, uint64_t group,
                                           unsigned depth, struct slice *ret_name)
 {
     if (depth > VALIDATOR_NESTING_MAX) return "is nested more than 100 levels deep";
+
+    struct validator_seen seen;
+    seen.is_cleared = false;
 
     while (wire->at != wire->end) {
         const struct validator_field *field;
@@ -227,6 +258,8 @@ static const char *validator_check_fields(struct validator type, struct lockstep
             if (!validator_take_short(&after_tag, &length)) return BROKEN;
             field = validator_find(type, value.number);
             mistake = validator_check_content(field, lockstep_wire_of(value.bytes, value.count), depth, ret_name);
+            if (mistake == NULL && validator_is_split(type, field, &seen))
+                mistake = "occurs twice, but is not repeated";
         } else { /* lockstep/wire.h knows no groups */
             *wire = after_tag;
             if ((tag & 7) != WIRE_GROUP_BEGIN) return tag == (group << 3 | WIRE_GROUP_END) ? NULL : BROKEN;

@@ -5,7 +5,8 @@
  *
  * Like protobuf's parsers, the check rejects a bad wire format, invalid UTF-8 in proto3 strings, and deep nesting. A
  * field with an unexpected wire type counts as unknown, and unknown fields and Any are not inspected. Unlike those
- * parsers, the check ignores proto2's required fields, and treats extensions as unknown.
+ * parsers, the check ignores proto2's required fields, and treats extensions as unknown. It also rejects a
+ * singular message field that occurs twice, which no encoder writes, and which not every decoder merges.
  *
  * Source: the protobuf project's encoding document. */
 #ifndef LOCKSTEP_PROTO_VALIDATOR_H
@@ -14,6 +15,7 @@
 #include "base/slice.h"
 
 enum { VALIDATOR_NESTING_MAX = 100 }; /* as in the libraries for C++ and Java */
+enum { VALIDATOR_FIELDS_MAX = 4096 }; /* of one type; further fields may occur twice */
 
 /* The fields whose content has a format, of a whole set or of one type. Zero: only the wire format is checked. */
 struct validator {

@@ -34,12 +34,20 @@ static bool sql_field_next(struct lockstep_wire *wire, uint32_t number, struct l
     return false;
 }
 
+static enum lockstep_wire_type sql_value_wire_type(uint32_t number)
+{
+    if (number == VALUE_INTEGER) return LOCKSTEP_WIRE_VARINT;
+    return number == VALUE_REAL ? LOCKSTEP_WIRE_FIXED64 : LOCKSTEP_WIRE_BYTES;
+}
+
 /* Returns a code of SQLite. */
 static int sql_value_bind(sqlite3_stmt *statement, int index, struct lockstep_bytes value)
 {
     struct lockstep_wire wire = lockstep_wire_of(value.at, value.count);
     struct lockstep_wire_field field, last = {0};
     while (lockstep_wire_next(&wire, &field) == 1) last = field;
+
+    if (last.number != 0 && last.type != sql_value_wire_type(last.number)) return SQLITE_MISMATCH;
 
     double real;
     memcpy(&real, &last.value, sizeof real);

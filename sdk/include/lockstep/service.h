@@ -5,9 +5,9 @@
  * A plain or a managed state machine sets `service` in its table. lockstep never decodes a message: use protobuf-c,
  * protobuf's library for C++, or lockstep/wire.h. docs/service.md is the guide.
  *
- * The called node rejects a request with a wrong wire format, a proto3 string that is not UTF-8, or over 100 levels of
- * nesting. During an upgrade, that node may know only the previous version's fields, so a handler must still reject
- * what it cannot decode.
+ * The called node rejects a request with a wrong wire format, a proto3 string that is not UTF-8, a singular message
+ * field that occurs twice, or over 100 levels of nesting. During an upgrade, that node may know only the previous
+ * version's fields, so a handler must still reject what it cannot decode.
  *
  * Commands. A call of a command goes through the log. A managed state machine's handler gets the request, and adds the
  * response with lockstep_reply(), or rejects with lockstep_reject() and a status. A plain state machine's apply() gets

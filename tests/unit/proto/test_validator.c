@@ -16,6 +16,7 @@ extern const size_t validator_descriptors_bytes;
 /* clang-format on */
 #define TREE   "test.v1.Tree"
 #define BROKEN "is not in protobuf's wire format"
+#define TWICE  "occurs twice, but is not repeated"
 
 static void *memory;
 static struct validator tree;
@@ -84,6 +85,16 @@ TEST_LOOP(a_mistake_is_named_with_its_innermost_field, 0, EXAMPLES)
     ck_assert_pstr_eq(mistake.text, examples[_i].text);
     ck_assert(slice_is(mistake.field, examples[_i].field));
     ck_assert(is_accepted == library_parses(examples[_i].message));
+}
+
+TEST(only_a_singular_message_field_may_not_occur_twice) /* SV25 */
+{
+    ck_assert(validator_accepts(tree, (struct slice)BYTES("\x0a\x00\x0a\x00\x48\x01\x48\x02"), &mistake));
+    ck_assert(validator_accepts(tree, (struct slice)BYTES("\x22\x00\x1a\x02\x22\x00\x1a\x02\x22\x00"), &mistake));
+
+    ck_assert(!validator_accepts(tree, (struct slice)BYTES("\x1a\x06\x22\x00\x52\x00\x22\x00"), &mistake));
+    ck_assert_str_eq(mistake.text, TWICE);
+    ck_assert(slice_is(mistake.field, "leaf"));
 }
 
 TEST_LOOP(a_tag_or_a_length_has_at_most_five_bytes, 0, 3)

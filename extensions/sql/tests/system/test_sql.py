@@ -467,6 +467,10 @@ class InACluster(SqlCase):
         self.assertEqual(caught.exception.code(), grpc.StatusCode.INVALID_ARGUMENT)
         self.assertIn(("lockstep-code", str(MISUSE)), caught.exception.trailing_metadata())
 
+        real_as_a_varint = b"\n\x0e\n\x08SELECT ?\x12\x02\x10\x07"
+        with grpc.insecure_channel(endpoint) as channel, self.assertRaisesRegex(grpc.RpcError, "datatype mismatch"):
+            channel.unary_unary("/sql.v1.Sql/Query")(real_as_a_varint, timeout=settings.timeout(60))
+
     def test_an_upgrade_runs_only_new_migrations_and_rejects_wrong_ones(self):
         self.kit("machine", "new", "--sql", "seats")
         template = self.file("seats.c").read_text().replace("+ HOLD_NS", "+ 1000 * HOLD_NS")
