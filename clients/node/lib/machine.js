@@ -47,6 +47,20 @@ function tagged(value, path) {
 }
 
 /**
+ * A state machine rejects digits that it would round. An exponent shows that a number is not meant as an exact integer.
+ * @param {unknown} value
+ * @returns {string}
+ */
+function stringify(value) {
+  const text = JSON.stringify(value);
+  if (!/\d{16}/.test(text)) return text;
+
+  return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[\d.]{16,}/g, (token) =>
+    /^\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? Number(token).toExponential() : token,
+  );
+}
+
+/**
  * @param {Buffer} bytes
  * @returns {any}
  */
@@ -80,8 +94,7 @@ class Machine {
    * @param {any[]} rest
    */
   async #call(how, method, [argument, options]) {
-    const request =
-      argument === undefined ? name(method) : JSON.stringify({ [name(method)]: tagged(argument, 'argument') });
+    const request = argument === undefined ? name(method) : stringify({ [name(method)]: tagged(argument, 'argument') });
 
     const { reply } = await this.#client[how](request, options).catch((error) => {
       if (error instanceof Refused && error.code === Code.MALFORMED && error.reason[0] === '{')
@@ -126,7 +139,7 @@ class Machine {
       async ({ data, id, attempt, signal }) => {
         const answer = await handler(parse(data), { id, attempt, signal });
         try {
-          return answer === undefined ? undefined : JSON.stringify(tagged(answer, 'answer'));
+          return answer === undefined ? undefined : stringify(tagged(answer, 'answer'));
         } catch (error) {
           // The work is done, so the job must not fail and run again. This text is not JSON, so it becomes a dead
           // letter if the state machine reads the answer.

@@ -25,7 +25,8 @@ type EncodeInScript = (value: unknown, name: string, depth: number, depthMax: nu
 /** The functions that only the production engine has; see ../runtime/codec.h. Like Host, this interface only grows. */
 export interface Native {
   encodeJson(value: unknown, depthMax: number, encodeInScript: EncodeInScript): string;
-  decodeJson(text: string, revive: Revive): any;
+  /** With `checkNumber`, the text comes from outside; see decodeInput(). */
+  decodeJson(text: string, revive: Revive, checkNumber?: (numeral: string) => number): any;
   /** Returns undefined for the values that only keys.ts handles. */
   keyOf(value: unknown): string | undefined;
   /** Decode the rows in a range, whose bounds are as for Host.next(). With `isIndex`, the range has index entries. */

@@ -9,6 +9,8 @@ import { native } from './host.js';
 /** How deeply arrays and objects may be nested. */
 export const DEPTH_MAX = 1000;
 
+const PRECISION_MAX = 100; // of toPrecision()
+
 // The engine has toBase64() and fromBase64(), but Node.js only since version 25.
 function toBase64(bytes: Uint8Array & { toBase64?(): string }): string {
   return bytes.toBase64?.() ?? btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
@@ -61,6 +63,14 @@ function encodeInScript(value: any, name: string, depth: number, depthMax: numbe
   return `{${parts.join(',')}}`;
 }
 
+const ISO_DATE = /^((?:\d{4}|[+-]\d{6})-\d\d-(\d\d))(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z|[+-]\d\d:?\d\d)?)?$/;
+
+/** Date.parse() alone finds a date in "order 7", and reads February 30 as a day in March. */
+function isIsoDate(text: string): boolean {
+  const [, date, day] = ISO_DATE.exec(text) ?? [];
+  return date !== undefined && new Date(date).getUTCDate() === Number(day) && !Number.isNaN(Date.parse(text));
+}
+
 /** Convert an object with a tag to its bigint, Date or Uint8Array. */
 export function revive(object: object): unknown {
   const fields = Object.entries(object);
@@ -70,7 +80,7 @@ export function revive(object: object): unknown {
 
   if (tag === '$bytes') return fromBase64(text);
   if (tag === '$bigint' && /^-?\d+$/.test(text)) return BigInt(text);
-  if (tag === '$date' && !Number.isNaN(Date.parse(text))) return new Date(text);
+  if (tag === '$date' && isIsoDate(text)) return new Date(text);
   throw new SyntaxError(`${JSON.stringify(text.slice(0, 100))} is not a valid ${tag}`);
 }
 
@@ -90,4 +100,39 @@ export function encode(value: unknown, depthMax = DEPTH_MAX): string {
 export function decode(text: string): any {
   if (!text) return undefined;
   return native ? native.decodeJson(text, revive) : decodeInScript(text);
+}
+
+const digitsOf = (numeral: string) => numeral.replace(/e.*|\D/gi, '').replace(/^0+/, '');
+
+/** Whether a number has every digit of its numeral. */
+function isIntact(number: number, numeral: string): boolean {
+  // Plain digits may be an id, which a handler could turn into a string or into a bigint.
+  if (/^-?\d+$/.test(numeral)) return String(number) === numeral && BigInt(number) === BigInt(numeral);
+
+  // Programs print a double with a fixed precision, or with the fewest digits that identify it.
+  const digits = digitsOf(numeral);
+  if (!Number.isFinite(number) || digits.length > PRECISION_MAX) return false;
+  return [number.toPrecision(digits.length), number.toExponential()].map(digitsOf).includes(digits);
+}
+
+/** The engine calls this for each numeral beyond the safe integers. */
+function checkNumber(numeral: string): number {
+  const number = Number(numeral);
+  if (isIntact(number, numeral)) return number;
+  throw new SyntaxError(`${numeral.slice(0, 100)} would be rounded; send it as a string, or as {"$bigint":"DIGITS"}`);
+}
+
+/**
+ * Like decode(), for the text of a client or a worker. It must not repeat a field, or have a number that would be
+ * rounded. Only the engine checks that, because a test's input always comes from encodeInput().
+ */
+export function decodeInput(text: string): any {
+  return native && text ? native.decodeJson(text, revive, checkNumber) : decode(text);
+}
+
+/** Like encode(), for decodeInput(). An exponent shows that a large number is not meant as an exact integer. */
+export function encodeInput(value: unknown): string {
+  return encode(value).replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[\d.]{16,}/g, (token) =>
+    /^\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? Number(token).toExponential() : token,
+  );
 }

@@ -8,7 +8,7 @@ import { MALFORMED, PENDING, Part, Refused, present } from './host.js';
 import type { Host } from './host.js';
 import { checked } from './index.js';
 import type { Context, Method, Queue, Schema, Table, Timer } from './index.js';
-import { decode, encode } from './json.js';
+import { decode, decodeInput, encode } from './json.js';
 import { pathOf, runSchema } from './schema.js';
 import type { Issue } from './schema.js';
 import { IncompleteIndex } from './table.js';
@@ -48,7 +48,7 @@ function malformed(issues: readonly Issue[]): never {
 
 function parse(text: string): any {
   try {
-    return decode(text);
+    return decodeInput(text);
   } catch (error) {
     return malformed([{ message: `the JSON is wrong: ${(error as Error).message}` }]);
   }
@@ -161,7 +161,7 @@ export function serve(exports: Record<string, any>, host: Host, fingerprints: Re
     if (!handlers.onAnswer) return;
 
     // This state machine wrote the request, but the answer comes from outside, and needs the checks of parse().
-    const sent = parse(answer);
+    const sent = parse(answer.trim());
     const validated = handlers.answer ? validate(handlers.answer, sent) : sent;
     handlers.onAnswer(decode(request), validated, { client, id });
   }

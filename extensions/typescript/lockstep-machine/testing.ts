@@ -7,7 +7,7 @@ import inspector from 'node:inspector';
 import { BACKFILL } from './backfill.js';
 import { Refused } from './host.js';
 import type { Host } from './host.js';
-import { decode, encode } from './json.js';
+import { decode, encodeInput } from './json.js';
 import { Plugin } from './plugin.js';
 import { serve } from './serve.js';
 import type { Kind, Served } from './serve.js';
@@ -156,7 +156,8 @@ export class State implements Host {
   }
 }
 
-const requestOf = (name: string, argument: unknown) => (argument === undefined ? name : encode({ [name]: argument }));
+const requestOf = (name: string, argument: unknown) =>
+  argument === undefined ? name : encodeInput({ [name]: argument });
 
 const MISSING = ['Buffer', 'Intl', 'URL', 'URLSearchParams', 'fetch', 'setInterval', 'setTimeout', 'structuredClone'];
 
@@ -282,7 +283,7 @@ export class Simulation<Machine extends object> {
       let kind: Kind = 'answer';
       let text;
       try {
-        text = encode(worker?.(decode(request)));
+        text = encodeInput(worker?.(decode(request)));
       } catch (error) {
         kind = 'failure';
         text = error instanceof Error ? error.message : String(error);

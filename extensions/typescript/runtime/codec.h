@@ -34,7 +34,9 @@ JSValue codec_key(JSContext *js, JSValueConst value);
 /* --- decode.c --- */
 
 /* Return the value of a JSON text, which may come from a client, or an exception.
- * revive   a function that returns the value for an object with a tag, or throws */
-JSValue codec_decode(JSContext *js, struct lockstep_bytes text, JSValueConst revive);
+ * revive        a function that returns the value for an object with a tag, or throws
+ * check_number  for a text from outside: the same for a numeral beyond the safe integers. No field may then occur
+ *               twice. Undefined for a text that the state machine has written */
+JSValue codec_decode(JSContext *js, struct lockstep_bytes text, JSValueConst revive, JSValueConst check_number);
 
 #endif

@@ -9,11 +9,14 @@
 
 enum { SAFE_DIGITS_MAX = 15, BIGINT_DIGITS_MAX = 18, END = -1 };
 
+#define SAFE_INTEGER_MAX 9007199254740991.0
+
 struct decoder {
     JSContext *js;
     const char *start, *at, *end;
     int depth;
     JSValue revive;
+    JSValue check_number; /* undefined, unless the text comes from outside */
 };
 
 static JSValue decode_value(struct decoder *decoder);
@@ -123,7 +126,17 @@ static JSValue decode_number(struct decoder *decoder)
     if (is_integer) return JS_NewInt64(decoder->js, is_negative ? -magnitude : magnitude);
 
     while (decoder_is_in_number(decoder)) decoder->at++;
-    return decode_rare_token(decoder, token);
+    const JSValue number = decode_rare_token(decoder, token);
+    if (JS_IsException(number) || JS_IsUndefined(decoder->check_number)) return number;
+
+    double value;
+    (void)JS_ToFloat64(decoder->js, &value, number);
+    if (value >= -SAFE_INTEGER_MAX && value <= SAFE_INTEGER_MAX) return number;
+
+    JSValue text = JS_NewStringLen(decoder->js, token, (size_t)(decoder->at - token));
+    const JSValue checked = JS_Call(decoder->js, decoder->check_number, JS_UNDEFINED, 1, &text);
+    JS_FreeValue(decoder->js, text);
+    return checked;
 }
 
 /* --- tags, in the form that encode.c writes. These functions return undefined for any other text. --- */
@@ -154,6 +167,10 @@ static JSValue decode_date(struct decoder *decoder)
         if (!decoder_take(decoder, forms[i].separator)) return JS_UNDEFINED;
     }
     if (!DECODER_TAKE_LITERAL(decoder, "\"}")) return JS_UNDEFINED;
+
+    /* Leap days and days that do not exist are left to revive(). */
+    static const int month_days[] = {31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31};
+    if (parts[DAY] > month_days[parts[MONTH] - 1]) return JS_UNDEFINED;
 
     const int64_t year = parts[YEAR] - (parts[MONTH] <= 2);
     const int64_t months_since_march = (parts[MONTH] + 9) % 12;
@@ -193,6 +210,19 @@ static JSValue decode_elements(struct decoder *decoder, JSValueConst array)
     return decoder_take(decoder, ']') ? JS_UNDEFINED : decoder_expected(decoder, "',' or ']'");
 }
 
+/* Read what follows the name of a field. */
+static JSValue decode_field_value(struct decoder *decoder, JSValueConst object, JSAtom field)
+{
+    if (!JS_IsUndefined(decoder->check_number) && JS_GetOwnProperty(decoder->js, NULL, object, field) > 0) {
+        const char *name = JS_AtomToCString(decoder->js, field);
+        const JSValue error = JS_ThrowSyntaxError(decoder->js, "the field %s is given twice", name);
+        JS_FreeCString(decoder->js, name);
+        return error;
+    }
+
+    return decoder_take_token(decoder, ':') ? decode_value(decoder) : decoder_expected(decoder, "':'");
+}
+
 /* Add the fields to an object. Returns undefined, the value that replaces an object with a tag, or an exception. */
 static JSValue decode_fields(struct decoder *decoder, JSValueConst object)
 {
@@ -210,8 +240,7 @@ static JSValue decode_fields(struct decoder *decoder, JSValueConst object)
         has_tag |= codec_is_tag(field);
 
         /* Defining a property, unlike assigning it, treats __proto__ as an ordinary name. */
-        const JSValue value =
-            decoder_take_token(decoder, ':') ? decode_value(decoder) : decoder_expected(decoder, "':'");
+        const JSValue value = decode_field_value(decoder, object, field);
         if (!JS_IsException(value)) (void)JS_DefinePropertyValue(js, object, field, value, JS_PROP_C_W_E);
         JS_FreeAtom(js, field);
         if (JS_IsException(value)) return value;
@@ -256,10 +285,15 @@ static JSValue decode_value(struct decoder *decoder)
     return decode_number(decoder);
 }
 
-JSValue codec_decode(JSContext *js, struct lockstep_bytes text, JSValueConst revive)
+JSValue codec_decode(JSContext *js, struct lockstep_bytes text, JSValueConst revive, JSValueConst check_number)
 {
     const char *start = text.count > 0 ? text.at : "";
-    struct decoder decoder = {.js = js, .start = start, .at = start, .end = start + text.count, .revive = revive};
+    struct decoder decoder = {.js = js,
+                              .start = start,
+                              .at = start,
+                              .end = start + text.count,
+                              .revive = revive,
+                              .check_number = check_number};
 
     const JSValue value = decode_value(&decoder);
     if (JS_IsException(value) || decoder_skip_space(&decoder) == END) return value;

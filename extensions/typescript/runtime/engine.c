@@ -14,6 +14,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/encoding.h"
 #include "extensions/typescript/script.h"
 
 #define BUNDLE   "bundle"
@@ -271,15 +272,24 @@ static void engine_name_call(struct lockstep_state *state, const char *kind, str
     if (strstr(engine.work, item) != NULL || strcmp(item, "(timer " BACKFILL ")") == 0) lockstep_name_call(state, name);
 }
 
+/* QuickJS would replace the invalid bytes, and a handler could not tell. The reason has the form of serve.ts. */
+static int engine_reject_encoding(struct lockstep_state *state)
+{
+    return lockstep_reject(state, LOCKSTEP_MALFORMED,
+                           "{\"issues\":[{\"path\":[],\"message\":\"the text is not UTF-8\"}]}");
+}
+
 static int engine_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
     engine_name_call(state, "command", command);
+    if (!text_is_utf8(command.at, command.count)) return engine_reject_encoding(state);
     return engine_call(state, &(struct call){"command", .answers_client = true, .texts = {command}});
 }
 
 static int engine_query(struct lockstep_state *state, struct lockstep_bytes query)
 {
     engine_name_call(state, "query", query);
+    if (!text_is_utf8(query.at, query.count)) return engine_reject_encoding(state);
     return engine_call(state, &(struct call){"query", .answers_client = true, .texts = {query}});
 }
 
@@ -289,9 +299,26 @@ static int engine_on_timer(struct lockstep_state *state, struct lockstep_bytes n
     return engine_call(state, &(struct call){"timer", .texts = {name, data}});
 }
 
+/* A timer's name is that of its export, a slash and its key. */
+static bool engine_handles(enum lockstep_work work, struct lockstep_bytes name)
+{
+    static const char *const kinds[] = {
+        [LOCKSTEP_WORK_TIMER] = "timer", [LOCKSTEP_WORK_JOB] = "queue", [LOCKSTEP_WORK_ANSWER] = "answer"};
+    const char *text = name.at;
+    const char *slash = memchr(text, '/', name.count);
+    const int export_bytes = slash != NULL ? (int)(slash - text) : (int)name.count;
+
+    char item[64];
+    snprintf(item, sizeof item, "(%s %.*s)", kinds[work], export_bytes, text);
+    return strstr(engine.work, item) != NULL || strcmp(item, "(timer " BACKFILL ")") == 0;
+}
+
 static int engine_on_answer(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes answer)
 {
     lockstep_name_call(state, lockstep_format(state, "%s.onAnswer", job->queue).at);
+    if (!text_is_utf8(answer.at, answer.count) && engine_handles(LOCKSTEP_WORK_ANSWER, lockstep_text(job->queue)))
+        return engine_reject_encoding(state);
+
     return engine_call(state, &(struct call){"answer", .texts = {lockstep_text(job->id), lockstep_text(job->queue),
                                                                  job->request, answer}});
 }
@@ -360,20 +387,6 @@ static int engine_tables(struct lockstep_state *state, struct lockstep_page *pag
     const int code = engine_call(state, &call);
     engine_page = NULL;
     return code;
-}
-
-/* A timer's name is that of its export, a slash and its key. */
-static bool engine_handles(enum lockstep_work work, struct lockstep_bytes name)
-{
-    static const char *const kinds[] = {
-        [LOCKSTEP_WORK_TIMER] = "timer", [LOCKSTEP_WORK_JOB] = "queue", [LOCKSTEP_WORK_ANSWER] = "answer"};
-    const char *text = name.at;
-    const char *slash = memchr(text, '/', name.count);
-    const int export_bytes = slash != NULL ? (int)(slash - text) : (int)name.count;
-
-    char item[64];
-    snprintf(item, sizeof item, "(%s %.*s)", kinds[work], export_bytes, text);
-    return strstr(engine.work, item) != NULL || strcmp(item, "(timer " BACKFILL ")") == 0;
 }
 
 /* --- the start --- */

@@ -139,7 +139,7 @@ static JSValue host_decode_json(JSContext *js, JSValueConst self, int count, JSV
     text.at = JS_ToCStringLen(js, &text.count, arguments[0]);
     if (text.at == NULL) return JS_EXCEPTION;
 
-    const JSValue value = codec_decode(js, text, arguments[1]);
+    const JSValue value = codec_decode(js, text, arguments[1], arguments[2]);
     JS_FreeCString(js, text.at);
     return value;
 }
@@ -162,7 +162,7 @@ static JSValue host_read_rows(JSContext *js, struct lockstep_range range, double
         engine_charge(is_index ? 2 * STEPS_OF_THE_MAP : STEPS_OF_THE_MAP);
         if (is_index) (void)lockstep_get(engine_state, range.value, &text);
 
-        const JSValue row = codec_decode(js, text, revive);
+        const JSValue row = codec_decode(js, text, revive, JS_UNDEFINED);
         if (JS_IsException(row)) {
             JS_FreeValue(js, rows);
             return row;
@@ -372,7 +372,7 @@ JSValue host_new_object(JSContext *js)
         int argument_count; /* QuickJS pads the arguments with undefined */
     } helpers[] = {
         {"encodeJson", host_encode_json, 3},
-        {"decodeJson", host_decode_json, 2},
+        {"decodeJson", host_decode_json, 3},
         {"keyOf", host_key_of, 1},
         {"rows", host_rows, 7},
         {"stepsLeft", host_steps_left, 0},

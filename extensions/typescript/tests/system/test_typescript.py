@@ -78,6 +78,28 @@ class Engine(Project):
         self.assertEqual(top.count("TypeError: crypto works only in a handler"), 2)
         self.assertEqual(len({uuid.UUID(json.loads(text)) for text in ids}), 4)
 
+    def test_an_argument_arrives_as_it_was_written_or_is_rejected(self):
+        intact = {
+            "[9007199254740991,1000000000000000000,0.1]": "[9007199254740991,1000000000000000000,0.1]",
+            "[6.02214076e23,-1.0000000000000001e+300]": "[6.02214076e+23,-1e+300]",
+            '{"$date":"2024-02-29T00:00:00.000Z"}': '{"$date":"2024-02-29T00:00:00.000Z"}',
+            '{"$date":"2030-01-31 23:30-05:00"}': '{"$date":"2030-02-01T04:30:00.000Z"}',
+            '{"toString":1,"a":{"a":2}}': '{"toString":1,"a":{"a":2}}',
+        }
+        rounded = ["1234567890123456789", "-1234567890123456800", "9007199254740993", "9007199254740993.0", "1e999"]
+        dates = ["order 7", "1/2/2030", "2030-02-29T00:00:00.000Z", "2030-04-31"]
+        rejected = {
+            **{f"echo [{number}]": f"{number} would be rounded" for number in rounded},
+            **{f'echo {{"$date":"{date}"}}': "is not a valid $date" for date in dates},
+            '{"echo":1,"echo":2}': "the field echo is given twice",
+            "% " + b'echo "Zo\xeb"'.hex(" "): "the text is not UTF-8",
+        }
+
+        replies = self.replies(self.build("vandal"), *(f"echo {text}" for text in intact), *rejected)
+        self.assertEqual(replies[: len(intact)], list(intact.values()))
+        for reply, words in zip(replies[len(intact) :], rejected.values(), strict=True):
+            self.assertIn(words, reply)
+
     def test_the_patches_correct_the_answers_of_quickjs(self):
         self.assertEqual(self.replies(self.build("patched"), "wrong"), ["[]"])
 

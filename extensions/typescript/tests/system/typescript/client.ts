@@ -10,6 +10,7 @@ const vandal = new Machine<typeof Vandal>(client);
 
 const value = { big: -(2n ** 70n), list: [new Date(5), new Uint8Array([0, 255])], text: '"$date', $ref: null };
 assert.deepEqual(await vandal.command('echo', value), value);
+assert.deepEqual(await vandal.command('echo', [2 ** 60, String(2 ** 60)]), [2 ** 60, String(2 ** 60)]);
 assert.equal(await vandal.command('echo', '{"a":1}'), '{"a":1}');
 await assert.rejects(
   vandal.command('echo', { list: [new Map()] }),

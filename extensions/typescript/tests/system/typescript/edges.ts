@@ -59,6 +59,7 @@ export const UNSUPPORTED: Record<string, () => unknown> = {
 };
 export const attempt = query(v.string(), (name) => UNSUPPORTED[name]!());
 
+export const echo = query(v.unknown(), (value) => value);
 export const variable = command((_, { client }) => [++reads, client, new Date()]);
 export const random = command(() => Math.random());
 export const logCycle = command(() => {

@@ -38,6 +38,12 @@ test('an exception keeps its class, its message and its line, and is undone', ()
   assert.deepEqual(app.rows('rows'), []);
 });
 
+test('any number of JavaScript can be an argument', () => {
+  const app = new Simulation(edges);
+  const numbers = [2 ** 53, 2 ** 60, -(2 ** 64), 1e20 / 3, 2 ** 976, Number.MAX_VALUE, 1 / 3];
+  assert.deepEqual(app.query('echo', [...numbers, '"1234567890123456789']), [...numbers, '"1234567890123456789']);
+});
+
 test('logging a value that contains itself does not fail the command', () => {
   new Simulation(edges).command('logCycle');
 });
