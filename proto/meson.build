@@ -128,6 +128,7 @@ dep_http = declare_dependency(
 lib_transcode = static_library(
   'transcode',
   'transcode.cc',
+  'transcode_check.cc',
   dependencies: dep_protobuf,
   include_directories: inc,
   cpp_args: meson.get_compiler('cpp').get_supported_arguments('-fno-sanitize=vptr', '-fno-sanitize=function'),

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* transcode.cc - see transcode.h. The only file that uses libprotobuf.
+/* transcode.cc - see transcode.h. Only this file and transcode_check.cc use libprotobuf.
  * Hostile input can crash the library, or make it take any time and memory. So this file runs only in the process of
  * server/api/http/json_process.h, and checks only what changes the result. */
 #include "proto/transcode.h"
@@ -12,11 +12,11 @@
 #include <google/protobuf/dynamic_message.h>
 #include <google/protobuf/io/zero_copy_stream_impl_lite.h>
 #include <google/protobuf/stubs/common.h>
-#include <google/protobuf/unknown_field_set.h>
 #include <google/protobuf/util/json_util.h>
 #include <google/protobuf/util/type_resolver_util.h>
 
 #include "lockstep/errors.h"
+#include "proto/transcode_check.hpp"
 
 /* Since version 22, libprotobuf uses Abseil for its strings and for logging. */
 #define TRANSCODE_USES_ABSEIL (GOOGLE_PROTOBUF_VERSION >= 4022000)
@@ -130,15 +130,19 @@ static void transcode_return(transcoder *transcoder, std::string &result, slice 
     *ret = {transcoder->result.data(), transcoder->result.size()};
 }
 
+static const protobuf::Descriptor *transcode_find(const transcoder *transcoder, const std::string &type)
+{
+    const protobuf::Descriptor *descriptor = transcoder->pool.FindMessageTypeByName(type);
+    if (descriptor == nullptr) throw transcode_error{LOCKSTEP_EINVAL, "the descriptors have no message " + type};
+    return descriptor;
+}
+
 /* Parse a message and write it again. That rejects garbage, drops default values, and joins the scattered parts of a field,
  * which the printer would write as several fields of the same name. */
 static std::string transcode_canonical(transcoder *transcoder, const std::string &type, slice bytes)
 {
-    const protobuf::Descriptor *descriptor = transcoder->pool.FindMessageTypeByName(type);
-    if (descriptor == nullptr) throw transcode_error{LOCKSTEP_EINVAL, "the descriptors have no message " + type};
-
     protobuf::Arena arena;
-    protobuf::Message *message = transcoder->factory.GetPrototype(descriptor)->New(&arena);
+    protobuf::Message *message = transcoder->factory.GetPrototype(transcode_find(transcoder, type))->New(&arena);
     if (!message->ParsePartialFromArray(bytes.data, (int)bytes.size))
         throw transcode_error{LOCKSTEP_EINVAL, "the bytes are not a valid " + type + ", or are nested too deeply"};
 
@@ -146,36 +150,18 @@ static std::string transcode_canonical(transcoder *transcoder, const std::string
     return message->SerializePartialAsString();
 }
 
-/* Reject a field that occurs twice in the JSON. The library encodes both values, and a decoder would silently drop
- * the first. */
-static void transcode_check_once(const protobuf::Descriptor *type, const std::string &message)
-{
-    protobuf::UnknownFieldSet fields;
-    std::string counts((size_t)type->field_count(), 0);
-    if (!fields.ParseFromString(message)) return;
-
-    for (int i = 0; i < fields.field_count(); i++) {
-        const protobuf::FieldDescriptor *field = type->FindFieldByNumber(fields.field(i).number());
-        if (field == nullptr) continue;
-        if (!field->is_repeated() && counts[(size_t)field->index()]++ > 0)
-            throw transcode_error{LOCKSTEP_EINVAL, std::string(field->name()) + " is given twice"};
-        if (field->message_type() != nullptr && fields.field(i).type() == protobuf::UnknownField::TYPE_LENGTH_DELIMITED)
-            transcode_check_once(field->message_type(), std::string(fields.field(i).length_delimited()));
-    }
-}
-
 static int transcode_to_protobuf(transcoder *transcoder, slice type, slice json, slice *ret,
                                  char why[TRANSCODE_WHY_BYTES])
 {
     return transcode_guard(why, [&] {
         const std::string url = transcode_url(type), text = json.size > 0 ? transcode_text(json) : "{}";
+        transcode_check(transcode_find(transcoder, transcode_text(type)), text);
+
         std::string message;
         auto status = protobuf::util::JsonToBinaryString(transcoder->resolver.get(), url, text, &message);
         if (!status.ok()) throw transcode_error{LOCKSTEP_EINVAL, std::string(status.message())};
 
-        /* Canonicalizing merges duplicates, so check for them in the original encoding. */
         std::string canonical = transcode_canonical(transcoder, transcode_text(type), {message.data(), message.size()});
-        transcode_check_once(transcoder->pool.FindMessageTypeByName(transcode_text(type)), message);
         transcode_return(transcoder, canonical, ret);
     });
 }

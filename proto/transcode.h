@@ -29,8 +29,8 @@ struct transcode_module {
     /* Takes NULL. */
     void (*close)(struct transcoder *transcoder);
 
-    /* An unknown field, or a field that comes twice, is an error. An empty text is the empty message. The result does
-     * not depend on the spelling, except for the order of the entries of a map.
+    /* An unknown field is an error, and so is all that transcode_check.hpp lists. An empty text is the empty message.
+     * The result does not depend on the spelling, except for the order of the entries of a map.
      * type    "bank.v1.Account"
      * ret     valid until the transcoder's next call, and no input for that call
      * Errors  EINVAL; ENOMEM */

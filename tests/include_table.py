@@ -214,7 +214,7 @@ HOMES = {
     "nghttp2/": ["proto/"],
     "llhttp.h": ["proto/http/http1.c"],
     "protobuf-c/": ["proto/"],
-    "google/protobuf/": ["proto/transcode.cc"],
+    "google/protobuf/": ["proto/transcode.cc", "proto/transcode_check.cc"],
     "absl/": ["proto/transcode.cc"],
     "openssl/": ["proto/tls/internal.h", "storage/directory/version_file.c"],
     "isa-l": ["base/crc32c.c"],
@@ -247,6 +247,7 @@ C_LIBRARY = set(
     """assert ctype err errno float inttypes limits locale math signal stdalign stdarg stdatomic stdbool stddef
     stdint stdio stdlib stdnoreturn string time""".split()
 )
+CXX_LIBRARY = set("algorithm cerrno cstdio cstdlib stdexcept string unordered_set".split())  # only for .cc files
 SYSTEM = C_LIBRARY | set(
     """dirent endian fcntl fnmatch ftw getopt glob grp ifaddrs libgen malloc netdb poll pthread pwd sched search
     semaphore setjmp spawn strings syslog termios ucontext unistd execinfo""".split()
@@ -334,6 +335,7 @@ def includes(path, text, known):
         quote, header = match.groups()
         home = next((homes for library, homes in HOMES.items() if header.startswith(library)), None)
         system = header.endswith(".h") and (header[:-2] in SYSTEM or header.startswith(SYSTEM_FOLDERS))
+        system = system or (path.endswith(".cc") and header in CXX_LIBRARY)
         extension = extension_of(header)
         if extension is not None and not may_include_extension(path, extension):
             yield number, f"{header} belongs to extensions/{extension}, which must stay removable; do without it"

@@ -119,6 +119,19 @@ static void json_child_confine(size_t memory_bytes)
     (void)confinement_enter(why, sizeof why);
 }
 
+/* The JSON may be a file as an editor has saved it. */
+static int json_child_to_protobuf(const struct transcode_module *module, struct transcoder *transcoder,
+                                  struct slice type, struct slice json, struct slice *ret,
+                                  char why[TRANSCODE_WHY_BYTES])
+{
+    if (text_is_utf16(json.data, json.size))
+        return text_fail(LOCKSTEP_EINVAL, why, TRANSCODE_WHY_BYTES, TEXT_UTF16_ERROR);
+
+    const size_t mark_bytes = text_mark_bytes(json.data, json.size);
+    return module->to_protobuf(transcoder, type, slice_between(json.data + mark_bytes, json.data + json.size), ret,
+                               why);
+}
+
 void json_process_main(int argc, char **argv)
 {
     char why[TRANSCODE_WHY_BYTES];
@@ -150,7 +163,7 @@ void json_process_main(int argc, char **argv)
         else if (order.kind == ORDER_TO_JSON)
             rc = module->to_json(transcoder, type, input, order.json_bytes_max, &output, why);
         else
-            rc = module->to_protobuf(transcoder, type, input, &output, why);
+            rc = json_child_to_protobuf(module, transcoder, type, input, &output, why);
 
         if (rc == LOCKSTEP_ENOMEM) _exit(1); /* the library does not clean up after an exception */
         json_child_answer(rc, output, why);

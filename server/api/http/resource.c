@@ -207,7 +207,7 @@ static bool resource_build(const struct http1_request *request, const struct res
                            struct resource *resource, struct pb_builder *builder)
 {
     struct slice parameters = {request->query, request->query_bytes};
-    const struct slice body = slice_of_bytes(request->body, request->body_bytes);
+    struct slice body = slice_of_bytes(request->body, request->body_bytes);
     const struct slice id = slice_of_bytes(request->last_event_id.data, request->last_event_id.size);
     const enum pb_kind kind = resource->kind;
     if (kind == KIND_GET_SCHEMA) return resource_put_parameters(builder, parameters, "type", "type");
@@ -239,6 +239,12 @@ static bool resource_build(const struct http1_request *request, const struct res
     /* A query takes its fields from the URL. Any other request accepts no parameters here. */
     if (kind == KIND_READ) return resource_put_query_fields(builder, parameters);
     if (!resource_put_parameters(builder, parameters, "", NULL)) return false;
+
+    /* The body may be a file as an editor has saved it. */
+    if (text_is_utf16(body.data, body.size)) return reason_format(builder->why, TEXT_UTF16_ERROR);
+    const size_t mark_bytes = text_mark_bytes(body.data, body.size);
+    if (mark_bytes > 0) body = slice_between(body.data + mark_bytes, body.data + body.size);
+
     return kind == KIND_ASK ? pb_builder_put(builder, slice_of("fields"), body) : pb_builder_read(builder, body);
 }
 

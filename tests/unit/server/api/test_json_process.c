@@ -94,6 +94,12 @@ TEST(json_follows_the_conventions_of_grpc_gateway)
 {
     static const char *const rows[][2] = {
         {"", "{}"},
+        {"\xef\xbb\xbf{\r\n\t\"name\": \"C:\\\\data\\u00e9\\/\"\r\n}\r\n", "{\"name\":\"C:\\\\dataé/\"}"},
+        {"{\"numbers\":[1e2,25.0,0.10e1,-0],\"wrapped\":1e19}",
+         "{\"numbers\":[100,25,1,0],\"wrapped\":\"10000000000000000000\"}"},
+        {"{\"leaseId\":-9223372036854775808,\"numbers\":null}", "{\"lease_id\":\"-9223372036854775808\"}"},
+        {"{\"values\":{\"-1\":[null,[]]}}", "{\"values\":{\"-1\":[null,[]]}}"},
+        {"{\"values\":{\"0\":null}}", "{\"values\":{\"0\":null}}"},
         {"{\"leaseId\": 9007199254740993}", "{\"lease_id\":\"9007199254740993\"}"},
         {"{\"lease_id\":\"0\",\"name\":null,\"maybe\":0}", "{\"maybe\":0}"},
         {"{\"color\":1,\"key\":\"_w\"}", "{\"key\":\"/w==\",\"color\":\"RED\"}"},
@@ -154,17 +160,51 @@ TEST(bad_json_is_refused_with_the_name_of_its_field)
     }
 }
 
-/* libprotobuf 3.21 would need half a minute, or 2 GiB. The new parser stays within the limits on these inputs. */
-#if !HAS_NEW_JSON_PARSER
-TEST_LOOP(json_that_needs_too_much_time_or_memory_costs_one_error, 0, 2) /* SV14 */
+TEST(json_that_the_library_would_read_as_something_else_is_rejected)
 {
-    static const char *const rows[][5] = {{"{\"value\":", "[", "0", "]", "}"},
-                                          {"{\"mask\":\"", "aA", "(", "a,", "a)\"}"}};
-    char *end = stpcpy((char *)space, rows[_i][0]);
-    for (int count = 0; count < 30000; count++) end = stpcpy(end, rows[_i][1]);
-    end = stpcpy(end, rows[_i][2]);
-    for (int count = 0; count < 30000; count++) end = stpcpy(end, rows[_i][3]);
-    strcpy(end, rows[_i][4]);
+    static const char *const rows[][2] = {
+        {"{\"name\":\"C:\\data\"}", "byte 13: unknown escape"},
+        {"{\"name\":\"C:\\users\"}", "four hex digits"},
+        {"{\"name\":\"a\nb\"}", "control character"},
+        {"{name:\"a\"}", "double quotes"},
+        {"{\"name\":'a'}", "expected a value"},
+        {"{\"numbers\":[1,]}", "expected a value"},
+        {"{\"ratio\":1.}", "expected a digit"},
+        {"{\"numbers\":[7,null,9]}", "numbers cannot contain null"},
+        {"{\"named\":{\"a\":null}}", "named cannot contain null"},
+        {"{\"numbers\":[[1],[2]]}", "numbers cannot contain a list"},
+        {"{\"numbers\":[1],\"n\\u0075mbers\":[2]}", "numbers is given twice"},
+        {"{\"name\":\"a\",\"name\":null}", "name is given twice"},
+        {"{\"value\":[{\"a\":1,\"a\":2}]}", "a is given twice"},
+        {"{\"values\":{\"1\":1,\"01\":2}}", "leading zeros"},
+        {"{\"any\":{\"parts\":[null],\"@type\":\"type.googleapis.com/shapes.Shape\"}}", "parts cannot contain null"},
+        {"{\"any\":{\"@type\":\"type.googleapis.com/google.protobuf.Int64Value\",\"value\":9007199254740993.0}}",
+         "integer"},
+        {"{\"leaseId\":1.234567890123456789e18}", "lease_id takes an integer"},
+        {"{\"leaseId\":1e-400}", "lease_id takes an integer"},
+        {"{\"leaseId\":-9223372036854775809}", "lease_id is out of range"},
+        {"{\"wrapped\":9007199254740993.0}", "takes an integer"},
+        {"\xff\xfe{", "UTF-16"},
+    };
+    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+        ck_assert_msg(to_protobuf(rows[i][0]) == LOCKSTEP_EINVAL, "%s", rows[i][0]);
+        ck_assert_msg(strstr(why, rows[i][1]) != NULL, "%s", why);
+    }
+
+    memset(stpcpy((char *)space, "{\"value\":"), '[', 30000);
+    ck_assert_int_eq(to_protobuf((char *)space), LOCKSTEP_EINVAL);
+    ck_assert_str_eq(why, "the JSON is nested too deeply");
+}
+
+/* libprotobuf 3.21 would need 2 GiB. The new parser stays within the limits on this input. */
+#if !HAS_NEW_JSON_PARSER
+TEST(json_that_needs_too_much_time_or_memory_costs_one_error) /* SV14 */
+{
+    char *end = stpcpy((char *)space, "{\"mask\":\"");
+    for (int count = 0; count < 30000; count++) end = stpcpy(end, "aA");
+    end = stpcpy(end, "(");
+    for (int count = 0; count < 30000; count++) end = stpcpy(end, "a,");
+    strcpy(end, "a)\"}");
     ck_assert_int_eq(to_protobuf((char *)space), LOCKSTEP_EINVAL);
     ck_assert_msg(strstr(why, "too much time or memory") != NULL, "%s", why);
     assert_json(BYTES(""), "{}");
