@@ -117,6 +117,12 @@ foreach name, source : node_tests
     timeout: blocked_timeout,
   )
 endforeach
+test(
+  'server_shutdown',
+  executable('test_shutdown', 'test_shutdown.c', '../../../server/shutdown.c', dependencies: dep_unit),
+  suite: 'unit',
+)
+
 # A node as a process, without clients.
 process_env = {'CK_FORK': 'no', 'LOCKSTEP_MACHINES': meson.project_build_root()}
 test(

@@ -102,6 +102,29 @@ void api_audit_peer(struct api *api, const char *host, const char *why)
     (void)api, (void)host, (void)why;
 }
 
+bool api_is_probed(const struct api *api)
+{
+    (void)api;
+    return false;
+}
+
+void api_leaving_set(struct api *api, bool is_leaving)
+{
+    (void)api;
+    (void)is_leaving;
+}
+
+void api_announce_stop(struct api *api)
+{
+    (void)api;
+}
+
+bool api_has_connections(const struct api *api)
+{
+    (void)api;
+    return false;
+}
+
 void api_stop(struct api *api)
 {
     (void)api;
