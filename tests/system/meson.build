@@ -91,6 +91,7 @@ system_tests = {
   'levels': ['levels'],
   'limits': ['limits'],
   'links': ['links'],
+  'load_balancers': ['load_balancers'],
   'local_guide': ['guide', 'Local'],
   'local_watch': ['local_watch'],
   'machine_crash': ['machine', 'Crash'],
