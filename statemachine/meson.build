@@ -56,6 +56,7 @@ lib_statemachine = static_library(
   'runner/dry_run_checks.c',
   'runner/elf_file.c',
   'runner/events.c',
+  'runner/exceptions.c',
   'runner/linkage.c',
   'runner/keys.c',
   'runner/mailbox.c',

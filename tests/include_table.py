@@ -237,7 +237,7 @@ HOMES = {
     ],
     "elf.h": ["statemachine/runner/elf_file.c", "statemachine/runner/plugin.c", "kit/testing/lint.c"],
     "link.h": ["statemachine/runner/plugin.c", "kit/sim/copies.c"],
-    "unwind.h": ["statemachine/runner/crash.c"],
+    "unwind.h": ["statemachine/runner/crash.c", "statemachine/runner/exceptions.c"],
     "check.h": ["tests/"],
     "valgrind/": ["tests/bench/baton.c"],
     "sanitizer/": ["base/", "tests/"],

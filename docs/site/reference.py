@@ -284,8 +284,11 @@ def generate(binary):
         description = f"The declarations of `<lockstep/{header.name}>`."
         sources.append((f"c-{header.stem}", f"C API: {header.name}", description, c_header(header, undocumented)))
 
-    cpp_header = fenced((ROOT / "sdk/include/lockstep/state.hpp").read_text().partition("\n")[2], "cpp")
-    sources.append(("cpp-state", "C++ API: state.hpp", "The header `<lockstep/state.hpp>`.", [cpp_header]))
+    cpp_headers = [
+        fenced((ROOT / "sdk/include/lockstep" / name).read_text().partition("\n")[2], "cpp")
+        for name in ("state.hpp", "exception.hpp")
+    ]
+    sources.append(("cpp-state", "C++ API: state.hpp", "The header `<lockstep/state.hpp>`.", cpp_headers))
 
     pages = []
     for name, title, description, blocks in sources:

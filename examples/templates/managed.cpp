@@ -3,7 +3,7 @@
 //
 // lockstep stores the state: an ordered map, here from seat/SEAT to the buyer, and the timers.
 // Your code must be deterministic, so use no static variables, clocks, random numbers or files.
-// An uncaught exception counts as a crash. Do not catch std::bad_alloc: lockstep handles it.
+// An uncaught exception undoes and fails only its call. Do not catch std::bad_alloc: lockstep handles it.
 #include <sstream>
 #include <string>
 #include <string_view>

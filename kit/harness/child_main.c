@@ -298,6 +298,12 @@ static void child_main_on_exit(void *context)
     _exit(1);
 }
 
+/* gdb shows this name when it stops at an exception or a panic. */
+static void child_main_on_exception(uint32_t ret_offsets[BACKTRACE_CALLS_MAX])
+{
+    crash_read_stack(ret_offsets);
+}
+
 _Noreturn static void child_main_fail(enum fault_cause cause, int error, const char *why)
 {
     channel_fail(self.board, cause, error, why);
@@ -354,6 +360,7 @@ static void child_main_do_load(uint8_t *memory)
     int rc = plugin_load(&file, self.page->path, NULL, &self.plugin, why, sizeof why);
     if (rc != 0) child_main_fail(CAUSE_FILE, rc, why);
 
+    self.page->on_exception = (uintptr_t)child_main_on_exception;
     self.wrapped = *unwrapped;
     if (unwrapped->invariant != NULL) self.wrapped.apply = wrap_apply;
 
@@ -458,6 +465,7 @@ static void child_main_do_work(void)
                                        .state_directory = self.page->state_directory,
                                        .disk_read_bytes = disk_reads_bytes,
                                        .exit = child_main_on_exit,
+                                       .read_stack = child_main_on_exception,
                                        .readers = &child_reader_ops};
         int rc = runner_open(self.board, &self.wrapped, &env, &self.runner);
         if (rc != 0) child_main_fail(CAUSE_PROCESS, rc, "");

@@ -324,6 +324,30 @@ static bool child_process_run(struct child_process *child, enum child_request re
     return child->pid != 0;
 }
 
+/* Keep the backtrace of the last exception or panic, and show it after the text that the state machine has logged. */
+static void child_process_take_exceptions(struct child_process *child)
+{
+    struct backtrace *exception = &child->state.exception;
+    struct mailbox *calls = &child->channel.calls;
+    struct profile_record call;
+
+    for (struct mailbox_record record; mailbox_peek(calls, &record); mailbox_pass(calls)) {
+        if (record.type != RECORD_FAULTED_CALL || record.count < sizeof call) continue;
+
+        memcpy(&call, record.bytes, sizeof call);
+        exception->file = child->machine->file.id;
+        memcpy(exception->offsets, call.backtrace, sizeof exception->offsets);
+    }
+    (void)mailbox_release(calls);
+    if (exception->offsets[0] == 0 || !child->machine->shows_output || child->hides_log) return;
+
+    char text[FRAMES_TEXT_BYTES] = "";
+    struct frames frames;
+    machine_under_test_resolve(child->machine, exception, &frames);
+    frames_append(&frames, FRAMES_INDENTED, text, sizeof text);
+    fprintf(stderr, "%s\n", text + strspn(text, "\n"));
+}
+
 /* Run a request to completion, and publish the outcome in child->answer and child->state. */
 static bool child_process_finish(struct child_process *child, enum child_request request)
 {
@@ -349,6 +373,7 @@ static bool child_process_finish(struct child_process *child, enum child_request
     child->state.report.text[sizeof child->state.report.text - 1] = 0;
     child->state.report.puts_bytes = MIN(child->state.report.puts_bytes, sizeof child->state.report.puts);
     child->page->report = (struct guard_report){0};
+    child_process_take_exceptions(child);
 
     /* A fault in an entity's handler does not stop the runner, so look for one in the runtime's statistics. */
     if (child->channel.board->application_step != APPLICATION_READY) return true;

@@ -117,6 +117,7 @@ struct child_state {
     char faulty_type[LOCKSTEP_WORD_BYTES]; /* a handler of this type has had a fault; "" = none had */
     struct guard_report report;            /* about a managed state machine's calls since the previous state */
     struct broken_invariant broken;        /* since the previous state */
+    struct backtrace exception;            /* of the last exception or panic since the previous state */
 };
 
 /* If the invariant was broken, add a sentence with the user's reason to the text, and return false. */
@@ -166,6 +167,7 @@ struct child_page {
 
     /* For gdb: the offsets of the user's handlers in the plugin, terminated by 0. */
     uint32_t handlers[CHILD_HANDLERS_MAX];
+    uintptr_t on_exception; /* for gdb: the address of a function that runs before an exception unwinds the stack */
 };
 enum { CHILD_PAGE_BYTES = 64 << 10 };
 static_assert(sizeof(struct child_page) <= CHILD_PAGE_BYTES, "the channel follows the page");

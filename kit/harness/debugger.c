@@ -43,21 +43,36 @@ _Noreturn static void debugger_give_up(const char *problem, const char *advice)
     exit(EXIT_FAILURE);
 }
 
+/* Code in C++ or Rust needs this function of the unwinder, and code in C does not. */
+static bool debugger_expects_exceptions(const struct version_file *file)
+{
+    static const char symbol[] = "_Unwind_Resume";
+    return memmem(file->bytes, file->count, symbol, sizeof symbol) != NULL;
+}
+
 /* `machine build` records relative source paths, so gdb also searches the plugin's directory. */
 static pid_t debugger_spawn(const struct child_process *child, const char *const *commands)
 {
-    char pid[16], path[PATH_MAX];
+    char pid[16], path[PATH_MAX], on_exception[48];
     struct buffer arguments = {0};
     pid_t gdb;
 
     snprintf(pid, sizeof pid, "%d", (int)child->pid);
     strcpy(path, child->machine->path);
 
+    /* An address also works in a stripped binary. */
+    snprintf(on_exception, sizeof on_exception, "break *0x%" PRIxPTR, child->page->on_exception);
+
     const char *first[] = {"gdb", "-q", "-iex", "set print symbol-loading off", "-d", dirname(path), "-p", pid};
+    const char *exception_pair[] = {"-ex", on_exception};
     const char *end = NULL;
     kit_append(&arguments, BYTES_OF(first));
     for (; *commands != NULL; commands++) {
         const char *pair[] = {"-ex", *commands};
+
+        /* The last command may continue, and the caller's breakpoints get the first numbers. */
+        if (commands[1] == NULL && debugger_expects_exceptions(&child->machine->file))
+            kit_append(&arguments, BYTES_OF(exception_pair));
         kit_append(&arguments, BYTES_OF(pair));
     }
     kit_append(&arguments, BYTES_OF(end));

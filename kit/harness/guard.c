@@ -394,6 +394,13 @@ static int guard_on_failure(struct lockstep_state *state, const struct lockstep_
     return guard_end(state, guard.definition->on_failure(state, guard_lend_job(job), guard_lend_copy(why)));
 }
 
+/* An exception unwinds the wrappers above, which then do not reach guard_end(). */
+static int guard_catch_exceptions(struct lockstep_state *state, int (*function)(void *argument), void *argument)
+{
+    const int returned = guard.definition->catch_exceptions(state, function, argument);
+    return state->calls == &guard.calls ? guard_end(state, returned) : returned;
+}
+
 /* plugin_load() has checked the service. */
 static const struct lockstep_service *guard_wrap_service(const struct lockstep_service *service)
 {
@@ -434,6 +441,7 @@ const struct lockstep_managed *guard_wrap(const struct lockstep_managed *definit
         .handles = LOCKSTEP_HAS(definition, handles) ? definition->handles : NULL,
         .tables = LOCKSTEP_HAS(definition, tables) ? definition->tables : NULL,
         .check = LOCKSTEP_HAS(definition, check) ? definition->check : NULL,
+        .catch_exceptions = LOCKSTEP_HAS(definition, catch_exceptions) ? guard_catch_exceptions : NULL,
     };
     return &guard.table;
 }

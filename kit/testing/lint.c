@@ -27,6 +27,7 @@ enum hazard {
     HAZARD_LIBRARY,
     HAZARD_OUTPUT,
     HAZARD_MATH,
+    HAZARD_PACKED,
     HAZARD_STATICS,
     HAZARD_UNSERVED,
     HAZARDS
@@ -66,6 +67,8 @@ static const struct {
                      "use integers, or the sandbox",
                      "sin* cos* tan* asin* acos* atan* exp expf expl exp2* exp10* expm1* log logf logl log2* log1* "
                      "pow* cbrt* hypot* erf* lgamma* tgamma*"},
+    [HAZARD_PACKED] = {"any", false, "uses Any::PackFrom(), which orders a map differently on each replica",
+                       "use lockstep::pack()", "_ZN6google8protobuf*PackFrom*"},
     [HAZARD_STATICS] = {"statics", false, "has static variables, which no snapshot holds",
                         "make them const, or a part of the state", ""},
     [HAZARD_UNSERVED] = {"unserved", false, "lacks methods of its .proto file",
@@ -82,7 +85,7 @@ static const struct {
     const char *text, *advice;         /* the uses that no symbol shows any more; NULL = the runtime allows none */
 } runtimes[] = {
     {"rust", "run with `RUST_BACKTRACE=1` environment variable", "clock_gettime getenv gettid open64 stat64 read write",
-     "*3std* *4core* *6memchr* *10std_detect* _rust_*",
+     "*3std* *4core* *6memchr* *10std_detect* _rust_* *14lockstep_state6panics*",
      "has Rust's standard library, whose symbols hide any use of a clock, the environment, files or output",
      "'lockstep machine test' finds only the clock"},
     {"go", "\xff Go buildinf:", "nanosleep pthread_create fprintf vfprintf fwrite", "*",

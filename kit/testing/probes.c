@@ -486,7 +486,11 @@ static bool probe_exceptions(struct rerun *r)
                 why = dead_letter.why;
 
         snprintf(text, sizeof text, "a handler fails: %.*s", SLICE_WHOLE(why));
-        if (why.size > 0) return rerun_report(r, at, text);
+        if (why.size == 0) continue;
+
+        (void)rerun_report(r, at, text);
+        r->violation->backtrace = r->interactions[at].state.exception;
+        return false;
     }
     return true;
 }

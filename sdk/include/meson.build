@@ -5,5 +5,5 @@ machine_headers = []
 foreach name : ['machine', 'entity', 'layout', 'state', 'service', 'wire', 'errors']
   machine_headers += files('lockstep' / name + '.h')
 endforeach
-machine_headers += files('lockstep/state.hpp')
+machine_headers += files('lockstep/state.hpp', 'lockstep/exception.hpp')
 install_headers(machine_headers, subdir: 'lockstep')

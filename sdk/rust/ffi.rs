@@ -6,7 +6,6 @@
 use std::os::raw::{c_char, c_int, c_void};
 
 pub const LOCKSTEP_RUNTIME_ABI: u32 = 400;
-pub const LOCKSTEP_EINVAL: c_int = -4;
 pub const LOCKSTEP_METHOD_COMMAND: u32 = 1;
 pub const LOCKSTEP_METHOD_QUERY: u32 = 2;
 pub const LOCKSTEP_METHOD_NODE_QUERY: u32 = 3;
@@ -96,6 +95,7 @@ pub struct lockstep_state_calls {
     pub timer_cancel: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> bool,
     pub job: unsafe extern "C" fn(*mut lockstep_state, *const c_char, lockstep_bytes) -> *const c_char,
     pub report_backfill: unsafe extern "C" fn(*mut lockstep_state, *const c_char, u64, u64, bool),
+    pub fault: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int,
 }
 
 #[repr(C)]
@@ -132,6 +132,11 @@ pub struct lockstep_host {
     pub name_call: Option<unsafe extern "C" fn(*mut c_void, *const c_char, *const c_char)>,
     pub end_call: *const c_void,
     pub should_return: Option<unsafe extern "C" fn(*mut c_void) -> c_int>,
+    pub bootstrap_ns: *const c_void,
+    pub query_nonce: *const c_void,
+    pub shows_faults: *const c_void,
+    pub record_stack: Option<unsafe extern "C" fn(*mut c_void)>,
+    pub run_traced: *const c_void,
 }
 
 #[repr(C)]
@@ -165,6 +170,7 @@ pub struct lockstep_managed {
     pub check: Option<unsafe extern "C" fn(*mut lockstep_state, &mut lockstep_check) -> c_int>,
     pub import_database: Option<unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int>,
     pub prefetch: Option<unsafe extern "C" fn(*mut lockstep_prefetch, lockstep_bytes)>,
+    pub catch_exceptions: *const c_void,
 }
 
 #[repr(C)]

@@ -27,11 +27,13 @@
 //! A call must depend only on its arguments and the map. Use no static variables, clock, environment, files or threads,
 //! and no `HashMap` or `HashSet`, whose order is random.
 //!
-//! A panic is a fault: the replica restarts, and a command that keeps failing is skipped. If memory runs out, the
-//! replica waits for more, and nothing is skipped. For that, this crate sets the global allocator.
+//! A panic undoes its call, and the client gets the code 1002 with a fixed text. Static variables are not rolled back.
+//! If memory runs out, the replica waits for more, and nothing is skipped. For that, this crate sets the global
+//! allocator.
 #![warn(missing_docs)]
 
 mod ffi;
+mod panics;
 mod service;
 #[doc(hidden)]
 pub mod table;
@@ -205,15 +207,31 @@ impl View {
     ///
     /// [`Pairs`] polls this for you, and then ends early. Check it before you assert that a loop has seen every pair.
     pub fn should_return(&self) -> bool {
-        // A node before 0.5 has a shorter struct.
         let host = self.host();
-        let offset = std::ptr::addr_of!(host.should_return) as usize - host as *const ffi::lockstep_host as usize;
-        if host.size as usize <= offset {
+        if !self.host_has(std::ptr::addr_of!(host.should_return)) {
             return false;
         }
 
         host.should_return
             .map_or(false, |poll| unsafe { poll(host.context) } != 0)
+    }
+
+    /// Give the current stack to the fault that this call is about to report.
+    fn record_stack(&self) {
+        let host = self.host();
+        if !self.host_has(std::ptr::addr_of!(host.record_stack)) {
+            return;
+        }
+
+        if let Some(record) = host.record_stack {
+            unsafe { record(host.context) }
+        }
+    }
+
+    /// An older node has a shorter struct.
+    fn host_has<T>(&self, member: *const T) -> bool {
+        let host = self.host();
+        (member as usize - host as *const ffi::lockstep_host as usize) < host.size as usize
     }
 
     fn calls(&self) -> &lockstep_state_calls {
@@ -229,7 +247,7 @@ impl View {
     }
 
     /// Set the number that `/metrics` shows as `lockstep_app_NAME{type="KIND"}`. A rejection does not undo this.
-    /// Both texts have up to 31 of `a-z A-Z 0-9 _`, and `kind` may be empty.
+    /// The name has up to 31 of `a-z A-Z 0-9 _`. `kind` has up to 255 bytes, and may be empty.
     pub fn metric(&self, name: &str, kind: &str, value: u64) {
         let host = self.host();
         unsafe { (host.metric)(host.context, c_text(name).as_ptr(), c_text(kind).as_ptr(), value) }

@@ -5,6 +5,7 @@ install_data(
   'build.rs',
   'ffi.rs',
   'lib.rs',
+  'panics.rs',
   'service.rs',
   'table.rs',
   install_dir: get_option('datadir') / 'lockstep' / 'rust',

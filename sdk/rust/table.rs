@@ -3,13 +3,13 @@
 //! The public items are only for the macro `machine!`.
 
 use crate::ffi::{self, lockstep_bytes, lockstep_job, lockstep_state};
+use crate::panics;
 use crate::{
     borrow, borrow_text, c_text, lend, Job, Machine, Method, Page, Refusal, Result, Service, State, View, Work,
 };
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::mem::size_of;
 use std::os::raw::{c_char, c_int, c_void};
-use std::panic::{catch_unwind, AssertUnwindSafe};
 
 /// A function of the table has no argument for its state machine, so a type stands for the state machine.
 pub trait Definition {
@@ -95,8 +95,10 @@ unsafe extern "C" fn load<D: Definition>(
         check: machine.check.and(Some(check::<D>)),
         import_database: None,
         prefetch: machine.prefetch.and(Some(prefetch::<D>)),
+        catch_exceptions: std::ptr::null(),
     };
 
+    panics::install_hook();
     lockstep_managed_load(Box::leak(Box::new(managed)), ret, why, why_capacity)
 }
 
@@ -198,7 +200,7 @@ unsafe extern "C" fn check<D: Definition>(raw: *mut lockstep_state, position: &m
 /// A panic only ends the hint.
 unsafe extern "C" fn prefetch<D: Definition>(raw: *mut ffi::lockstep_prefetch, command: lockstep_bytes) {
     let mut add_key = |key: &[u8]| ((*raw).add_key)(raw, lend(key));
-    let _ = catch_panic(|| D::MACHINE.prefetch.unwrap()(&mut add_key, borrow(command)));
+    let _ = panics::catch(None, || D::MACHINE.prefetch.unwrap()(&mut add_key, borrow(command)));
 }
 
 /// After a panic the work counts as unknown, and so is kept as a dead letter.
@@ -210,7 +212,7 @@ unsafe extern "C" fn handles<D: Definition>(kind: u32, name: lockstep_bytes) -> 
         _ => Work::Answer(queue),
     };
 
-    catch_panic(|| D::MACHINE.handles.unwrap()(work)).unwrap_or(false)
+    panics::catch(None, || D::MACHINE.handles.unwrap()(work)).unwrap_or(false)
 }
 
 unsafe extern "C" fn handler<D: Definition>(raw: *mut lockstep_state, request: lockstep_bytes) -> c_int {
@@ -229,35 +231,17 @@ unsafe fn borrow_job(job: &lockstep_job) -> Job<'_> {
     }
 }
 
-/// Run a function of the application, and convert its result to a C code. A negative code is a fault, and lockstep
-/// shows the reason.
+/// Run a function of the application, and convert its result to a C code.
 unsafe fn call(raw: *mut lockstep_state, function: impl FnOnce(&State) -> Result) -> c_int {
     let state = State(View { raw });
-    let (code, why) = match catch_panic(|| function(&state)) {
-        Ok(Ok(())) => return 0,
-        Ok(Err(Refusal { code, why })) => (code.into(), why),
-        Err(message) => (ffi::LOCKSTEP_EINVAL, message.into()),
-    };
-
-    (state.calls().reject)(raw, lend(why.as_bytes()));
-    code
-}
-
-/// The message is truncated, because lockstep would reject a reply that is too long, and see no fault.
-fn catch_panic<T>(function: impl FnOnce() -> T) -> std::result::Result<T, String> {
-    catch_unwind(AssertUnwindSafe(function)).map_err(|payload| {
-        // The payload of panic!() is a String if it was formatted, and otherwise a &str.
-        let formatted = payload.downcast_ref::<String>().map(String::as_str);
-        let literal = payload.downcast_ref::<&str>().copied();
-
-        match formatted.or(literal) {
-            Some(message) => format!("panic: {message:.1000}"),
-            None => {
-                std::mem::forget(payload); // its drop() could panic again
-                "panic".into()
-            }
+    match panics::catch(Some(&state), || function(&state)) {
+        Ok(Ok(())) => 0,
+        Ok(Err(Refusal { code, why })) => {
+            (state.calls().reject)(raw, lend(why.as_bytes()));
+            code.into()
         }
-    })
+        Err(text) => (state.calls().fault)(raw, lend(text.as_bytes())),
+    }
 }
 
 // --- memory ---

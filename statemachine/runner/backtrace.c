@@ -71,11 +71,15 @@ static struct frame frame_parse(uint32_t offset, struct slice function, struct s
 }
 
 /* Whether the frame is in the user's own code. lockstep's runtimes have no line information. The C++ and Rust
- * standard libraries and lockstep's crate do, so they are excluded by name. */
+ * standard libraries and lockstep's headers and crate do, so they are excluded by name. */
 static bool frame_is_authors(const struct frame *frame)
 {
-    return frame->line != 0 && strstr(frame->file, "/include/c++/") == NULL && strstr(frame->file, "/rustc") == NULL &&
-           strncmp(frame->function, "lockstep_state::", strlen("lockstep_state::")) != 0;
+    static const char *const foreign_paths[] = {"/include/c++/", "/rustc", "lockstep/state.hpp",
+                                                "lockstep/exception.hpp"};
+    for (size_t i = 0; i < sizeof foreign_paths / sizeof foreign_paths[0]; i++)
+        if (strstr(frame->file, foreign_paths[i]) != NULL) return false;
+
+    return frame->line != 0 && strncmp(frame->function, "lockstep_state::", strlen("lockstep_state::")) != 0;
 }
 
 /* Append a frame, collapsing repeats. A compiler may inline a recursive function into itself, which yields

@@ -51,8 +51,8 @@ void machine_metric(void *context, const char *name, const char *type, uint64_t 
 
     runner->has_refused_metric = true;
     runner_log(runner,
-               "the metric \"%.64s\" of type \"%.64s\" is not shown: use up to 31 of a-z A-Z 0-9 _, and at most %d "
-               "pairs of name and type",
+               "the metric \"%.64s\" of type \"%.64s\" is not shown: use a name of up to 31 of a-z A-Z 0-9 _, a "
+               "type of up to 255 bytes of UTF-8, and at most %d pairs of name and type",
                name != NULL ? name : "NULL", type != NULL ? type : "NULL", METRICS_MAX);
 }
 

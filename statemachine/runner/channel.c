@@ -22,7 +22,7 @@
 #include "statemachine/runner/step.h"
 
 enum {
-    BOARD_BYTES = 320 << 10, /* a multiple of the largest page, so that the mailboxes begin on pages of their own */
+    BOARD_BYTES = 384 << 10, /* a multiple of the largest page, so that the mailboxes begin on pages of their own */
     INBOX_BYTES = 4 * ENTRY_BYTES_MAX,
     EVENTS_BYTES = 16 << 20,
     STATE_BYTES = 1 << 20,

@@ -5,8 +5,7 @@
  * write each frame's offset within the plugin to the board, which is shared memory and outlives the process.
  * backtrace.c later turns the offsets into function names and lines.
  *
- * This is the only file that uses unwind.h. The handlers are async-signal-safe: since glibc 2.35 and gcc 12, the
- * unwinder neither locks nor allocates. */
+ * The handlers are async-signal-safe: since glibc 2.35 and gcc 12, the unwinder neither locks nor allocates. */
 #include "statemachine/runner/crash.h"
 
 #include <errno.h>
@@ -26,11 +25,16 @@ static struct {
 } watched;
 static _Thread_local bool is_writer;
 
+struct stack_walk {
+    _Atomic uint32_t *offsets;
+    unsigned frames_left;
+};
+
 /* Each offset goes to the board immediately, because a corrupt stack can crash the unwinder. */
 static _Unwind_Reason_Code crash_record_frame(struct _Unwind_Context *frame, void *context)
 {
-    _Atomic uint32_t *offsets = watched.board->backtrace;
-    unsigned *frames_left = context;
+    struct stack_walk *walk = context;
+    _Atomic uint32_t *offsets = walk->offsets;
     int is_interrupted;
     uintptr_t address = _Unwind_GetIPInfo(frame, &is_interrupted);
 
@@ -41,7 +45,7 @@ static _Unwind_Reason_Code crash_record_frame(struct _Unwind_Context *frame, voi
      * fill the table. */
     size_t i = 0;
     while (i < BACKTRACE_CALLS_MAX && offsets[i] != 0 && offsets[i] % BACKTRACE_RECURSIVE != offset) i++;
-    if (i == BACKTRACE_CALLS_MAX || --*frames_left == 0) return _URC_END_OF_STACK;
+    if (i == BACKTRACE_CALLS_MAX || --walk->frames_left == 0) return _URC_END_OF_STACK;
 
     offsets[i] = offsets[i] == 0 ? offset : offset | BACKTRACE_RECURSIVE;
     return _URC_NO_REASON;
@@ -50,7 +54,15 @@ static _Unwind_Reason_Code crash_record_frame(struct _Unwind_Context *frame, voi
 static void crash_record_backtrace(void)
 {
     for (size_t i = 0; i < BACKTRACE_CALLS_MAX; i++) watched.board->backtrace[i] = 0;
-    (void)_Unwind_Backtrace(crash_record_frame, &(unsigned){UNWOUND_FRAMES_MAX});
+    (void)_Unwind_Backtrace(crash_record_frame, &(struct stack_walk){watched.board->backtrace, UNWOUND_FRAMES_MAX});
+}
+
+void crash_read_stack(uint32_t ret_offsets[BACKTRACE_CALLS_MAX])
+{
+    _Atomic uint32_t offsets[BACKTRACE_CALLS_MAX] = {0};
+    (void)_Unwind_Backtrace(crash_record_frame, &(struct stack_walk){offsets, UNWOUND_FRAMES_MAX});
+
+    for (size_t i = 0; i < BACKTRACE_CALLS_MAX; i++) ret_offsets[i] = offsets[i];
 }
 
 /* Record on the board why the process is about to die: whether the snapshot writer failed, and whether an

@@ -18,6 +18,9 @@
  * path    of the plugin, for a core dump. All three pointers must stay valid. */
 void crash_watch(struct channel_board *board, const struct plugin *plugin, char *path);
 
+/* `read_stack` of struct runner_env, after crash_watch(). */
+void crash_read_stack(uint32_t ret_offsets[BACKTRACE_CALLS_MAX]);
+
 /* Let this runner decide whether a SIGBUS is an error of the disk; NULL = none does. */
 void crash_watch_runner(struct runner *runner);
 

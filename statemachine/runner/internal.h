@@ -136,9 +136,10 @@ enum { PROFILE_SLOTS = 2 * PROFILE_METHODS_MAX };
 struct runner_profile {
     /* If not NULL, a successful command without a name only needs to be added to this counter. */
     _Atomic uint64_t *quick_counter;
-    bool runs_queries; /* as opposed to commands */
-    bool is_divided;   /* the current command or query has used host->end_call() */
-    uint32_t running;  /* the row that the current call has named; 0 = none */
+    bool runs_queries;                   /* as opposed to commands */
+    bool is_divided;                     /* the current command or query has used host->end_call() */
+    uint32_t running;                    /* the row that the current call has named; 0 = none */
+    uint32_t stack[BACKTRACE_CALLS_MAX]; /* of the current call's exception; a first offset of 0 = there is none */
 
     /* The current span, and where it began. */
     uint32_t span_row;
@@ -427,7 +428,9 @@ void runner_profile_merge(struct runner *runner, uint32_t row, struct channel *r
 /* Count and report a query whose reader has failed. */
 void runner_profile_add_crash(struct runner *runner, uint32_t row, const struct backtrace *backtrace, const char *why);
 
-/* `name_call` and `end_call` of runner->services. */
+/* `name_call`, `end_call`, `record_stack` and `run_traced` of runner->services. The last is in exceptions.c. */
+void runner_profile_record_stack(void *context);
+int runner_run_traced(void *context, int (*function)(void *argument), void *argument);
 void runner_profile_name_call(void *context, const char *scope, const char *name);
 void runner_profile_end_call(void *context, int32_t code, const char *why, size_t why_bytes);
 

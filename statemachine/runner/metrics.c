@@ -6,13 +6,17 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "statemachine/records/record.h"
 
 static_assert((int)METRIC_WORD_BYTES == LOCKSTEP_WORD_BYTES, "name_is_valid() reads no further than a word's end");
 
 static bool metric_is_valid(const char *name, const char *type)
 {
-    return name_is_valid(name) && type != NULL && (type[0] == 0 || name_is_valid(type));
+    if (!name_is_valid(name) || type == NULL) return false;
+
+    const size_t type_bytes = strnlen(type, METRIC_LABEL_BYTES);
+    return type_bytes < METRIC_LABEL_BYTES && text_is_utf8((const uint8_t *)type, type_bytes);
 }
 
 bool metrics_set(struct metric_table *table, const char *name, const char *type, uint64_t value)

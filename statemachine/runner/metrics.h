@@ -9,10 +9,11 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { METRICS_MAX = 256, METRIC_WORD_BYTES = 32 };
+enum { METRICS_MAX = 256, METRIC_WORD_BYTES = 32, METRIC_LABEL_BYTES = 256 };
 
 struct metric_key {
-    char name[METRIC_WORD_BYTES], type[METRIC_WORD_BYTES];
+    char name[METRIC_WORD_BYTES];
+    char type[METRIC_LABEL_BYTES]; /* any UTF-8 */
 };
 
 /* Rows are only added, and a row's key never changes. */

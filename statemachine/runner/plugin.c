@@ -247,6 +247,40 @@ uintptr_t plugin_offset_of(const struct plugin *plugin, uintptr_t address)
     return is_inside ? address - plugin->map->l_addr : 0;
 }
 
+struct code_file {
+    const struct plugin *plugin;
+    int fd;
+};
+
+/* A callback of dl_iterate_phdr(). */
+static int plugin_map_segments(struct dl_phdr_info *object, size_t object_bytes, void *context)
+{
+    const struct code_file *file = context;
+    (void)object_bytes;
+    if (strcmp(object->dlpi_name, file->plugin->map->l_name) != 0) return 0;
+
+    for (const ElfW(Phdr) *segment = object->dlpi_phdr; segment < object->dlpi_phdr + object->dlpi_phnum; segment++) {
+        if (segment->p_type != PT_LOAD || segment->p_flags != (PF_R | PF_X)) continue;
+
+        const size_t lead_bytes = segment->p_vaddr % (size_t)getpagesize();
+        (void)mmap((void *)(object->dlpi_addr + segment->p_vaddr - lead_bytes), lead_bytes + segment->p_filesz,
+                   PROT_READ | PROT_EXEC, MAP_PRIVATE | MAP_FIXED, file->fd, (off_t)(segment->p_offset - lead_bytes));
+    }
+    return 1;
+}
+
+void plugin_map_code(const struct plugin *plugin, const char *path)
+{
+    /* Code that the dynamic linker has patched differs from the file's. */
+    if ((dynamic_value(plugin->map, DT_FLAGS) & DF_TEXTREL) != 0) return;
+
+    struct code_file file = {plugin, open(path, O_RDONLY | O_CLOEXEC)};
+    if (file.fd < 0) return;
+
+    (void)dl_iterate_phdr(plugin_map_segments, &file);
+    (void)close(file.fd);
+}
+
 void plugin_rename(const struct plugin *plugin, char *path)
 {
     if (plugin->map != NULL) plugin->map->l_name = path;

@@ -57,6 +57,10 @@ void plugin_redirect(const struct plugin *plugin, const char *name, void (*funct
 /* The offset of an address in the plugin's file; 0 = the address lies elsewhere. Async-signal-safe. */
 uintptr_t plugin_offset_of(const struct plugin *plugin, uintptr_t address);
 
+/* Map the plugin's code from this file, which has the same bytes, in place of the private copy. A profiler finds
+ * function names only through a mapping's path. The copy stays if the file system forbids execution. */
+void plugin_map_code(const struct plugin *plugin, const char *path);
+
 /* Tell debuggers that the file is at this path. The copy that was loaded ends with the process, so a core dump must
  * not name the copy. A confined state machine cannot read the path, so call this only when the process dies.
  * Async-signal-safe. */

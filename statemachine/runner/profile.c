@@ -116,6 +116,8 @@ __attribute__((cold)) static void profile_report(struct runner *runner, enum rec
         record.time_ns = runner->run.command.time_ns;
     }
 
+    if (type == RECORD_FAULTED_CALL && runner->profile.stack[0] != 0)
+        memcpy(record.backtrace, runner->profile.stack, sizeof record.backtrace);
     profile_put_record(runner, type, &record, text);
 }
 
@@ -191,12 +193,16 @@ static inline void profile_count_call(struct runner *runner, enum profile_outcom
     struct runner_profile *profile = &runner->profile;
     const uint32_t row = profile->running != 0 ? profile->running : PROFILE_ROW_UNNAMED + profile_current_kind(runner);
     profile_set_running(runner, 0);
-    if (profile_is_replay(runner)) return;
+    if (profile_is_replay(runner)) {
+        profile->stack[0] = 0;
+        return;
+    }
 
     if (row != profile->span_row) profile_switch_span(runner, row);
     _Atomic uint64_t *calls = runner->channel.profile->rows[row].calls;
     profile_counter_add(&calls[outcome], 1);
     if (outcome == PROFILE_FAULTED) profile_report(runner, RECORD_FAULTED_CALL, runner->run.command.position, 0, why);
+    profile->stack[0] = 0;
     if (profile->runs_queries) return; /* the runner ends a span after each query */
 
     if (profile->timed_calls[row] > 0) {
@@ -261,6 +267,7 @@ void runner_profile_drop_call(struct runner *runner)
     profile_counter_add(&runner->channel.profile->rows[row].spent_ns, now_ns - profile->span_ns);
     profile->span_ns = now_ns;
     profile->is_divided = false;
+    profile->stack[0] = 0;
     profile_set_running(runner, 0);
 }
 
@@ -338,4 +345,13 @@ void runner_profile_end_call(void *context, int32_t code, const char *why, size_
 
     runner->profile.is_divided = true;
     profile_count_call(runner, profile_outcome_of(code), slice_of_bytes(why, why != NULL ? why_bytes : 0));
+}
+
+void runner_profile_record_stack(void *context)
+{
+    struct runner *runner = context;
+    if (runner->env.read_stack == NULL || !profile_is_in_call(runner)) return;
+
+    runner->env.read_stack(runner->profile.stack);
+    runner->profile.quick_counter = NULL; /* the end of the call must clear the stack */
 }

@@ -50,7 +50,7 @@ struct profile_record {
     log_position position, last_position;
     uint64_t time_ns;                        /* the command's log time; 0 = a query */
     uint64_t spent_ns;                       /* only of a slow call */
-    uint32_t backtrace[BACKTRACE_CALLS_MAX]; /* only of a reader's crash: the offsets of struct backtrace */
+    uint32_t backtrace[BACKTRACE_CALLS_MAX]; /* of an exception or a reader's crash: the offsets of struct backtrace */
 };
 
 /* Whether the kind is in range, and the name is terminated and needs no escaping. Any thread. */

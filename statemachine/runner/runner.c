@@ -902,6 +902,8 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
                                               .cluster_id = machine_cluster_id,
                                               .name_call = runner_profile_name_call,
                                               .end_call = runner_profile_end_call,
+                                              .record_stack = runner_profile_record_stack,
+                                              .run_traced = runner_run_traced,
                                               .should_return = runner_readers_should_return,
                                               .bootstrap_ns = machine_bootstrap_ns,
                                               .query_nonce = machine_query_nonce,

@@ -65,6 +65,9 @@ struct runner_env {
     /* An unpredictable number for a query, also in a reader. NULL = queries are repeatable. */
     uint64_t (*random)(void *context);
 
+    /* Write the calling thread's stack as the offsets of a struct backtrace. May be NULL. */
+    void (*read_stack)(uint32_t ret_offsets[BACKTRACE_CALLS_MAX]);
+
     /* Whether there is enough free memory to triple the state (X11). State machine thread only. May be NULL. */
     bool (*has_memory)(void *context);
 

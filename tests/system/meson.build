@@ -58,6 +58,7 @@ system_tests = {
   'disk_sstables': ['disk', 'SstablesOnSmallDisks'],
   'example_c_client': ['examples', 'CClient'],
   'example_orderbook': ['examples', 'OrderBook'],
+  'exceptions': ['exceptions', 'Exceptions'],
   'exit_codes': ['exit_codes'],
   'failover': ['failover'],
   'fault': ['fault'],

@@ -367,7 +367,7 @@ class Crate(LanguageCase):
         self.assertEqual(next(texts).text, "ab")
         self.assertEqual([note.text for note in counter.talk("AddEach", [Note(text="c")] * 2)], ["abc", "abcc"])
         self.assertEqual([note.text for note in counter.talk("Talk", [Note(text="xyz")])], ["x", "y", "z"])
-        with self.assertRaisesRegex(grpc.RpcError, "panic: on purpose"):
+        with self.assertRaisesRegex(grpc.RpcError, "the handler has failed"):
             counter.call("Get", "panic")
         self.assertEqual([counter.call(name).text for name in ("Get", "Node")], ["abcc", "1"])
         self.assertEqual(
@@ -379,12 +379,12 @@ class Crate(LanguageCase):
         for line, message in (
             ("panic", "panic: on purpose"),
             ("panic long", "panic: long long"),
-            ("panic twice", "has a fault: panic"),
+            ("panic twice", "a handler fails: panic ("),
             ("refuse 0", "must be 1 to 999, but is 0"),
             ("alarm panic x\n+ 1s", "panic: in a timer"),
         ):
             failure = self.failure("exercise.so", line)
-            self.assertEqual(failure["probe"], "crashes")
+            self.assertEqual(failure["probe"], "faults")
             self.assertIn(message, failure["text"])
 
     def test_a_crash_has_a_backtrace_without_the_frames_of_std_and_of_the_crate(self):
@@ -400,8 +400,8 @@ class Crate(LanguageCase):
         position = node.write(b"report").position
         self.wait(lambda: f'lockstep_app_position{{type="rust"}} {position}' in metric_lines(node))
         self.wait(lambda: "machine: a zero?in a line" in node.output.read_text())
-        self.assertEqual(self.json("propose", "panic", "--timeout", "60s", code=5)["outcome"], "skipped")
-        self.wait(lambda: "saying: panic: on purpose" in node.output.read_text())
+        self.assertNotIn("on purpose", str(self.json("propose", "panic", code=5)))
+        self.wait(lambda: re.search(r"panic: on purpose \(.*exercise\.rs:\d+\)", node.output.read_text()))
         self.lockstep("machine", "upgrade", self.folder / "careless.so")
         self.assertEqual(node.read(b"all").reply, b"from=1;")
 

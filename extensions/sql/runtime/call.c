@@ -61,8 +61,11 @@ static int sql_run_convert(struct lockstep_state *state, const char *from_versio
     return result == 0 && plugin.author->convert != NULL ? plugin.author->convert(state, from_version) : result;
 }
 
-static int sql_run_author(struct lockstep_state *state, const struct sql_request *request)
+static int sql_run_author(void *argument)
 {
+    const struct sql_request *request = argument;
+    struct lockstep_state *state = sql_call.state;
+
     switch (request->kind) {
     case SQL_COMMAND:
     case SQL_QUERY: return request->handler(state, request->bytes);
@@ -80,15 +83,22 @@ static int sql_run_author(struct lockstep_state *state, const struct sql_request
     return 0;
 }
 
+/* A C++ exception is caught inside the transaction, which then ends as after any rejection. */
+static int sql_run_catching(struct lockstep_state *state, struct sql_request *request)
+{
+    if (plugin.author->catch_exceptions == NULL) return sql_run_author(request);
+    return plugin.author->catch_exceptions(state, sql_run_author, request);
+}
+
 /* Run the transaction, and catch the jump from sql_stop(). */
-static int sql_run_transaction(struct lockstep_state *state, const struct sql_request *request)
+static int sql_run_transaction(struct lockstep_state *state, struct sql_request *request)
 {
     static jmp_buf stop;
     sql_call.stop = &stop;
     if (setjmp(stop) != 0) return 0;
 
     int result = sql_connection_begin();
-    if (result == 0) result = sql_run_author(state, request);
+    if (result == 0) result = sql_run_catching(state, request);
 
     const char *mistake =
         result == 0 && request->handler != NULL ? sql_safeguards_end_request(lockstep_sql(state)) : NULL;
@@ -239,6 +249,7 @@ static const struct lockstep_service *sql_wrap_service(const struct lockstep_ser
 
 static struct lockstep_managed sql_wrap_definition(struct lockstep_managed definition)
 {
+    definition.catch_exceptions = NULL;
     definition.init = sql_on_init;
     definition.tables = sql_on_tables;
     definition.report = sql_on_report;

@@ -193,7 +193,8 @@ struct lockstep_host {
     const void *definition;
 
     /* Set a number that this node's /metrics shows as lockstep_app_NAME{type="TYPE"}. A name that ends in
-     * _total is a counter. name and type have up to 31 of a-z A-Z 0-9 _; type may be "". The first 256 pairs are shown.
+     * _total is a counter. name has up to 31 of a-z A-Z 0-9 _. type has up to 255 bytes of UTF-8, and may be "". The
+     * first 256 pairs are shown, also on the dashboard, to anyone who may monitor the node.
      * Call this only from open(), apply() and restore(), and from report() of a managed state machine. */
     void (*metric)(void *context, const char *name, const char *type, uint64_t value);
 
@@ -250,6 +251,13 @@ struct lockstep_host {
     /* Since 0.6. Not 0 if the only client is the author, as in the kit. A reply may then contain the text of a fault.
      * Elsewhere, give that text to end_call(), because it can quote data that the client must not see. */
     int (*shows_faults)(void *context);
+
+    /* Since 0.6. Both give a backtrace to the fault that the current call then reports with end_call().
+     * record_stack  records the caller's stack, for example in a panic hook
+     * run_traced    returns function(argument). If a C++ exception leaves that function, records the stack at its
+     *               `throw`; or aborts the process, if an allocation has failed */
+    void (*record_stack)(void *context);
+    int (*run_traced)(void *context, int (*function)(void *argument), void *argument);
 };
 
 /* 128 bits that stand for the whole state. Equal states must have equal hashes on every host; different states

@@ -9,9 +9,9 @@
  *
  * A call is one run of a function in struct lockstep_managed. A call reads its own writes. Its changes, timers, jobs
  * and events take effect together if it returns 0. If it returns a code of 1 to 999, they are undone, and the client
- * gets the code. The same holds for LOCKSTEP_MALFORMED, and for LOCKSTEP_FAULTED, with which a call reports an
- * exception that it has caught. Any other number is a fault (see "Faults" in machine.h); a query with a fault is
- * rejected with LOCKSTEP_FAULTED.
+ * gets the code. The same holds for LOCKSTEP_MALFORMED and LOCKSTEP_FAULTED. Any other number is a fault (see "Faults"
+ * in machine.h); a query with a fault is rejected with LOCKSTEP_FAULTED. A C++ exception that leaves a call is passed
+ * to lockstep_fault(), unless memory has run out.
  *
  * The functions of this header copy their arguments. The bytes that they return are read-only, have no alignment (read
  * numbers with memcpy), and stay valid until the call returns, even if their key is overwritten or deleted meanwhile.
@@ -145,6 +145,7 @@ struct lockstep_state_calls {
     const char *(*job)(struct lockstep_state *state, const char *queue, struct lockstep_bytes request);
     void (*report_backfill)(struct lockstep_state *state, const char *name, uint64_t done, uint64_t total,
                             bool is_running);
+    int (*fault)(struct lockstep_state *state, struct lockstep_bytes why);
 };
 
 /* The first argument of every call; valid until the call returns. */
@@ -159,6 +160,21 @@ struct lockstep_state {
     const struct lockstep_host *host; /* for log() and metric() */
     struct lockstep_call *call;       /* in a query of a service (lockstep/service.h): its step; otherwise NULL */
 };
+
+#ifdef __cpp_exceptions
+extern "C++" {
+namespace lockstep
+{
+namespace detail
+{
+inline int catch_exceptions(lockstep_state *state, int (*function)(void *argument), void *argument);
+}
+} // namespace lockstep
+}
+#define LOCKSTEP_CATCHER = lockstep::detail::catch_exceptions
+#else
+#define LOCKSTEP_CATCHER LOCKSTEP_OPTIONAL
+#endif
 
 /* A state machine needs apply or a service. All other members may be NULL. */
 struct lockstep_managed {
@@ -240,7 +256,13 @@ struct lockstep_managed {
      * speed. Each replica calls it for other commands, and also for invalid ones, so it must accept any bytes, and must
      * have no other effect. */
     void (*prefetch)(struct lockstep_prefetch *prefetch, struct lockstep_bytes command) LOCKSTEP_OPTIONAL;
+
+    /* Set automatically in C++. lockstep makes each call through this function, which returns function(argument), or
+     * else the code for the exception that it has caught. */
+    int (*catch_exceptions)(struct lockstep_state *state, int (*function)(void *argument),
+                            void *argument) LOCKSTEP_CATCHER;
 };
+#undef LOCKSTEP_CATCHER
 
 /* Export the state machine, outside any namespace: LOCKSTEP_MANAGED("bank", "1", .apply = bank_apply, .query =
  * bank_query); */
@@ -424,6 +446,14 @@ static inline int lockstep_reject(struct lockstep_state *state, int code, const 
     return code;
 }
 
+/* Fail the call because of a bug, such as an exception that you have caught, and return LOCKSTEP_FAULTED. The call is
+ * undone, whatever it returns; static variables are not. `why` goes to the node's log and to `lockstep machine calls`,
+ * and may differ between replicas. A reply or a dead letter gets the text of lockstep_fault_text() instead. */
+static inline int lockstep_fault(struct lockstep_state *state, struct lockstep_bytes why)
+{
+    return state->calls->fault(state, why);
+}
+
 /* Emit an event, which watchers receive if the call returns 0. The limits are those of `event` in machine.h. */
 static inline void lockstep_emit(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
@@ -548,6 +578,12 @@ static inline void lockstep_name_call(struct lockstep_state *state, const char *
 
 #ifdef __cplusplus
 #pragma GCC diagnostic pop
+}
+#endif
+
+#ifdef __cpp_exceptions
+extern "C++" {
+#include "lockstep/exception.hpp"
 }
 #endif
 

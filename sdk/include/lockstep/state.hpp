@@ -53,13 +53,6 @@ namespace lockstep
 template <class T>
 concept Message = std::is_base_of_v<google::protobuf::MessageLite, T>;
 
-/* Thrown if bytes are not the expected message. `handler` turns it into a rejection. */
-struct Error : std::runtime_error {
-    Error(int its_code, const std::string &why) : std::runtime_error(why), code(its_code) {}
-
-    int code;
-};
-
 /* Convert between the bytes of the C interface and a view. Neither function copies. */
 inline std::string_view view(lockstep_bytes bytes)
 {
@@ -97,6 +90,15 @@ std::string serialize(const M &message)
 
     encoder.Trim();
     return encoded;
+}
+
+/* Use this instead of Any::PackFrom(), which writes the entries of a map in a different order on each replica:
+ *     lockstep::pack(task, operation.mutable_response()); */
+template <Message M, Message Any>
+void pack(const M &message, Any *any)
+{
+    any->set_type_url("type.googleapis.com/" + std::string(message.GetTypeName()));
+    any->set_value(serialize(message));
 }
 
 /* An argument that takes any value. It refers to the caller's string, or holds the serialized message. */
@@ -377,15 +379,11 @@ int call(int (*function)(State, Parameters...), lockstep_state *state, Arguments
 
 /* Adapt a function for LOCKSTEP_MANAGED or a table of methods: .on_timer = lockstep::handler<OnTimer>
  * The function returns int, and takes a State. Where the C interface has bytes, it takes any value. A malformed message
- * is rejected before the function runs. An exception other than Error counts as a crash. */
+ * is rejected before the function runs. To reject the call from a nested function, throw lockstep::Error(code, why). */
 template <auto function, class... Arguments>
 int handler(lockstep_state *state, Arguments... arguments)
 {
-    try {
-        return detail::call(function, state, arguments...);
-    } catch (const Error &error) {
-        return State(state).reject(error.code, error.what());
-    }
+    return detail::call(function, state, arguments...);
 }
 
 /* The rows of a service's methods: lockstep::command<Deposit>("/bank.v1.Bank/Deposit") */

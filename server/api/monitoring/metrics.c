@@ -230,6 +230,19 @@ static void app_metric_head(struct buffer *to, const char *name)
                  name, name, last_word != NULL && strcmp(last_word, "_total") == 0 ? "counter" : "gauge");
 }
 
+/* Source: Prometheus's text format, which escapes three characters in the value of a label. */
+static void app_metric_label(struct buffer *to, const char *value)
+{
+    buffer_print(to, "{type=\"");
+    for (const char *at = value; *at != 0; at++) {
+        if (*at == '\n')
+            buffer_print(to, "\\n");
+        else
+            buffer_print(to, "%s%c", *at == '"' || *at == '\\' ? "\\" : "", *at);
+    }
+    buffer_print(to, "\"}");
+}
+
 /* The metrics that the state machine has set with host->metric. */
 static void app_metrics(const struct api *api, struct buffer *to)
 {
@@ -241,7 +254,7 @@ static void app_metrics(const struct api *api, struct buffer *to)
         /* Series with the same name are adjacent, and must share one header. */
         if (i == 0 || strcmp(key->name, metrics[i - 1].key.name) != 0) app_metric_head(to, key->name);
         buffer_print(to, "lockstep_app_%s", key->name);
-        if (key->type[0] != 0) buffer_print(to, "{type=\"%s\"}", key->type);
+        if (key->type[0] != 0) app_metric_label(to, key->type);
         buffer_print(to, " %" PRIu64 "\n", metrics[i].value);
     }
 }

@@ -143,6 +143,18 @@ static struct profiled_method *profile_method_at(struct health *health, uint64_t
 
 /* --- the lists --- */
 
+static bool listed_call_has_same_place(const struct listed_call *a, const struct listed_call *b)
+{
+    if (a->backtrace.offsets[0] == 0) return b->backtrace.offsets[0] == 0;
+    return memcmp(&a->backtrace, &b->backtrace, sizeof a->backtrace) == 0;
+}
+
+static bool listed_call_equals(const struct listed_call *a, const struct listed_call *b)
+{
+    return a->reason_bytes == b->reason_bytes && memcmp(a->text, b->text, a->reason_bytes) == 0 &&
+           listed_call_has_same_place(a, b);
+}
+
 /* Put a call first. It replaces an equal fault, or else the oldest call of a method or a list that is full. */
 static void latest_calls_add(struct latest_calls *list, struct listed_call *call)
 {
@@ -153,9 +165,7 @@ static void latest_calls_add(struct latest_calls *list, struct listed_call *call
         if (list->of[i].method != call->method) continue;
         of_method++;
 
-        /* Crashes at different places have the same text until their frames are known. */
-        const bool is_comparable = call->text[0] != 0 && call->backtrace.offsets[0] == 0;
-        const bool is_equal = is_comparable && strcmp(list->of[i].text, call->text) == 0;
+        const bool is_equal = call->text[0] != 0 && listed_call_equals(&list->of[i], call);
         if (is_equal) call->count += list->of[i].count;
         if (is_equal || of_method == LISTED_CALLS_PER_METHOD_MAX) {
             replaced = i;
@@ -175,12 +185,24 @@ static void listed_call_set_text(struct listed_call *call, const void *bytes, si
     count = MIN(count, sizeof call->text - 1);
     memcpy(text, bytes, count);
     text[count] = 0;
+    call->reason_bytes = count;
 
     for (size_t at = 0; at < count;) {
         const size_t character_bytes = text_utf8_bytes(text + at, count - at);
         if (character_bytes == 0 || (text[at] < ' ' && text[at] != '\n')) text[at] = '?';
         at += MAX(character_bytes, 1);
     }
+}
+
+/* The state machine has logged the text of its exception. Add the source lines, unless they are listed already. */
+static void profile_log_frames(struct health *health, const struct listed_call *call)
+{
+    const struct latest_calls *list = &health->profile->view.faulted;
+    if (call->backtrace.offsets[0] == 0 || health->env.backtrace_log == NULL) return;
+
+    for (size_t i = 0; i < list->count; i++)
+        if (listed_call_has_same_place(&list->of[i], call)) return;
+    health->env.backtrace_log(health->env.context, health->options.data_directory, &call->backtrace);
 }
 
 static void profile_take_record(struct health *health, const struct mailbox_record *record)
@@ -197,24 +219,25 @@ static void profile_take_record(struct health *health, const struct mailbox_reco
     memcpy(call.backtrace.offsets, call.record.backtrace, sizeof call.backtrace.offsets);
 
     listed_call_set_text(&call, record->bytes + sizeof call.record, record->count - sizeof call.record);
+    profile_log_frames(health, &call);
     latest_calls_add(record->type == RECORD_SLOW_CALL ? &view->slow : &view->faulted, &call);
 }
 
-/* Add the source lines to the text of each crash, once another process has resolved them. */
+/* Add the source lines to the text of each crash or exception, once another process has resolved them. */
 static void profile_add_frames(struct health *health)
 {
     struct latest_calls *list = &health->profile->view.faulted;
     if (health->env.backtrace_find == NULL) return;
 
     for (struct listed_call *call = list->of; call < list->of + list->count; call++) {
-        if (call->backtrace.offsets[0] == 0) continue;
+        if (call->backtrace.offsets[0] == 0 || call->has_frames) continue;
 
         const struct frames *frames =
             health->env.backtrace_find(health->env.context, health->options.data_directory, &call->backtrace);
         if (frames == NULL) continue;
 
         frames_append(frames, FRAMES_INDENTED, call->text, sizeof call->text);
-        call->backtrace.offsets[0] = 0;
+        call->has_frames = true;
     }
 }
 

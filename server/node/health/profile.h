@@ -28,7 +28,9 @@ struct listed_call {
     uint64_t count;   /* of faults with this method and text; the other fields describe the latest */
     /* UTF-8 without control characters other than newlines. It may quote the state, so it needs a permission (F13). */
     char text[PROFILE_TEXT_BYTES_MAX];
-    struct backtrace backtrace; /* of a crash, until its frames have been added to the text */
+    size_t reason_bytes;        /* of the text without the frames */
+    struct backtrace backtrace; /* of a crash or an exception */
+    bool has_frames;            /* the text ends with the backtrace */
 };
 
 struct latest_calls {

@@ -466,6 +466,7 @@ static const struct lockstep_state_calls managed_calls = {
     .timer_cancel = managed_timer_cancel,
     .job = managed_job,
     .report_backfill = managed_report_backfill,
+    .fault = managed_fault,
 };
 
 /* --- the beginning and the end of a call --- */

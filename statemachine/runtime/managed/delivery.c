@@ -85,8 +85,16 @@ static bool delivery_has_handler(const struct managed *managed, const struct del
     return managed->definition->on_answer != NULL || message->data.size == 0;
 }
 
-static int delivery_call_handler(struct managed *managed, const struct delivery *delivery)
+struct delivery_run {
+    struct managed *managed;
+    const struct delivery *delivery;
+};
+
+static int delivery_call_handler(void *argument)
 {
+    const struct delivery_run *run = argument;
+    struct managed *managed = run->managed;
+    const struct delivery *delivery = run->delivery;
     const struct pb_kept_message *message = &delivery->message;
     const struct lockstep_managed *author = managed->definition;
     struct lockstep_state *state = &managed->call.interface;
@@ -130,7 +138,8 @@ static int delivery_call(struct managed *managed, const struct delivery *deliver
 
     (void)managed_call_begin(call, &command, true);
     lockstep_name_call(&call->interface, delivery_handler_name(delivery));
-    const int returned = delivery_call_handler(managed, delivery);
+    call->is_counted = false;
+    const int returned = managed_run_author(managed, delivery_call_handler, &(struct delivery_run){managed, delivery});
 
     /* Only a delivery may return this code. As the call's failure, it is not taken for an invalid result. */
     if (returned == LOCKSTEP_PENDING && call->failure == 0) call->failure = returned;
@@ -139,7 +148,7 @@ static int delivery_call(struct managed *managed, const struct delivery *deliver
 
     /* A negative result ends the process, and the node counts that. */
     const struct lockstep_host *host = call->interface.host;
-    if (result >= 0 && LOCKSTEP_HAS(host, end_call))
+    if (result >= 0 && !call->is_counted && LOCKSTEP_HAS(host, end_call))
         host->end_call(host->context, result, call->reply, call->reply_bytes);
 
     /* A rejection concerns only this delivery, so clear it. A fault stays, and ends the whole command. */

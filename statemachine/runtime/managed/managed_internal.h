@@ -43,6 +43,7 @@ struct managed_call {
     const struct map_totals *totals[MANAGED_KEYSPACES];
     bool is_open; /* false: the runtime itself changes the rows, and nothing is undone */
     bool may_change, has_jobs;
+    bool is_counted; /* managed_fault() has reported the call to the host; whoever reads this clears it first */
     struct background_state before_jobs; /* if has_jobs: the counters to restore on undo */
     struct lockstep_replies job_events;  /* buffers the events of queues together with the author's */
     struct lockstep_command no_command;
@@ -62,6 +63,7 @@ struct managed_call {
 
 struct managed {
     const struct lockstep_managed *definition;
+    int (*catch_exceptions)(struct lockstep_state *state, int (*function)(void *argument), void *argument);
     uint64_t quota_bytes;           /* replicated, like the map. 0 = no operator has set a quota */
     struct background_state counts; /* replicated */
 
@@ -142,6 +144,18 @@ void managed_call_add_events(struct managed_call *call, struct slice bytes);
 
 /* Tells the node's watchdog that the call is not hung. */
 void managed_call_progresses(const struct managed_call *call);
+
+/* --- exceptions.c --- */
+
+/* Implements lockstep_fault(). */
+int managed_fault(struct lockstep_state *state, struct lockstep_bytes why);
+
+/* Return function(argument), which runs the author's code in the open call; or the code for its C++ exception. */
+static inline int managed_run_author(struct managed *managed, int (*function)(void *argument), void *argument)
+{
+    if (managed->catch_exceptions == NULL) return function(argument);
+    return managed->catch_exceptions(&managed->call.interface, function, argument);
+}
 
 /* --- rows.c --- */
 

@@ -2,6 +2,7 @@
 managed_sources = files(
   'call.c',
   'delivery.c',
+  'exceptions.c',
   'managed.c',
   'migration.c',
   'operator.c',

@@ -51,6 +51,17 @@ void managed_events_release(struct managed *managed)
     managed->has_deferred_events = false;
 }
 
+struct check_run {
+    struct managed *managed;
+    struct lockstep_check *check;
+};
+
+static int managed_enter_check(void *argument)
+{
+    const struct check_run *run = argument;
+    return run->managed->definition->check(&run->managed->call.interface, run->check);
+}
+
 int managed_check_rows(void *machine, struct runtime_check *ret)
 {
     struct managed *managed = machine;
@@ -60,7 +71,8 @@ int managed_check_rows(void *machine, struct runtime_check *ret)
 
     struct lockstep_check check = {
         .size = sizeof check, .cursor = {ret->cursor, ret->cursor_bytes}, .done = ret->done, .total = ret->total};
-    const int returned = managed->definition->check(managed_call_begin(call, NULL, false), &check);
+    (void)managed_call_begin(call, NULL, false);
+    const int returned = managed_run_author(managed, managed_enter_check, &(struct check_run){managed, &check});
 
     /* The cursor is only valid until the call ends. One that does not move would keep the dry run busy forever. */
     const struct lockstep_bytes cursor = returned == 0 ? check.cursor : lockstep_text("");

@@ -139,6 +139,13 @@ int32_t managed_operate(struct managed *managed, uint32_t kind, bool is_query, s
 
 /* Clients can never push the usage above the quota, so `status` uses a margin to call the quota reached.
  * refused_bytes is lost on a restart; the other two margins follow from the state alone. */
+static int managed_enter_report(void *machine)
+{
+    struct managed *managed = machine;
+    managed->definition->report(&managed->call.interface);
+    return 0;
+}
+
 void managed_report(void *machine, struct application *ret)
 {
     struct managed *managed = machine;
@@ -160,7 +167,8 @@ void managed_report(void *machine, struct application *ret)
     if (managed->definition->report == NULL) return;
 
     managed->report = ret;
-    managed->definition->report(managed_call_begin(&managed->call, NULL, false));
+    (void)managed_call_begin(&managed->call, NULL, false);
+    (void)managed_run_author(managed, managed_enter_report, managed);
     (void)managed_call_end(&managed->call, 0, NULL);
     managed->report = NULL;
 }

@@ -115,13 +115,31 @@ static int managed_read_state(struct managed *managed, struct lockstep_reader *r
     return rc == 0 && extra_bytes != 0 ? managed_explain(reader, LOCKSTEP_ECORRUPT, MANAGED_WRONG_HASH) : rc;
 }
 
+struct convert_run {
+    struct managed *managed;
+    const char *from_version;
+};
+
+static int managed_enter_convert(void *argument)
+{
+    const struct convert_run *run = argument;
+    return run->managed->definition->convert(&run->managed->call.interface, run->from_version);
+}
+
+/* Begin a call, and return the result of convert(). */
+static int managed_begin_convert(struct managed *managed, const char *from_version, bool may_change)
+{
+    (void)managed_call_begin(&managed->call, NULL, may_change);
+    return managed_run_author(managed, managed_enter_convert, &(struct convert_run){managed, from_version});
+}
+
 /* Run the author's convert() on a state written by another version. A failure rejects the upgrade. */
 static int managed_convert(struct managed *managed, struct lockstep_reader *reader)
 {
     struct managed_call *call = &managed->call;
     char why[384];
 
-    int returned = managed->definition->convert(managed_call_begin(call, NULL, true), reader->version);
+    int returned = managed_begin_convert(managed, reader->version, true);
     if (returned == 0) managed_events_defer(managed);
 
     int result = managed_call_end(call, returned, NULL);
@@ -135,7 +153,7 @@ static int managed_convert(struct managed *managed, struct lockstep_reader *read
 /* Run convert() read-only, to find out whether it attempts a change. */
 static bool managed_convert_would_change(struct managed *managed, const char *from_version)
 {
-    int returned = managed->definition->convert(managed_call_begin(&managed->call, NULL, false), from_version);
+    int returned = managed_begin_convert(managed, from_version, false);
     return managed_call_end(&managed->call, returned, NULL) == LOCKSTEP_READ_ONLY;
 }
 

@@ -109,6 +109,12 @@ static bool managed_page_add_row(struct lockstep_page *interface, struct lockste
     return true;
 }
 
+static int managed_enter_tables(void *argument)
+{
+    struct managed_page *page = argument;
+    return page->managed->definition->tables(&page->managed->call.interface, &page->interface);
+}
+
 /* Call the author's function. As in a query, a fault is only a rejection. */
 static int32_t managed_page_fill(struct managed *managed, struct managed_page *page)
 {
@@ -123,7 +129,8 @@ static int32_t managed_page_fill(struct managed *managed, struct managed_page *p
     page->interface.add_row = managed_page_add_row;
 
     buffer_open(&page->json, sizeof managed->reply);
-    const int returned = managed->definition->tables(managed_call_begin_query(call, &asker), &page->interface);
+    (void)managed_call_begin_query(call, &asker);
+    const int returned = managed_run_author(managed, managed_enter_tables, page);
     const int result = managed_call_end(call, returned, NULL);
     buffer_close(&page->json);
     if (result == 0) return 0;

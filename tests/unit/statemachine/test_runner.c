@@ -995,12 +995,13 @@ TEST(metrics_are_sorted_and_a_wrong_name_is_logged_once)
     metric_set("a", "", 2);
     metric_set("b", "x", 3);
     metric_set("b", "y", 4);
-    for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
-        metric_set(wrong[i], "", 5);
-        metric_set("a", wrong[i], 5);
-    }
+    for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) metric_set(wrong[i], "", 5);
+    metric_set("a", NULL, 5);
+    metric_set("a", "\xff", 5);
+    metric_set("a", memset((char[METRIC_LABEL_BYTES + 1]){0}, 'x', METRIC_LABEL_BYTES), 5);
+    metric_set("b", "z-\xc3\xa9", 6);
     metric_set("", "x", 5);
-    ck_assert_str_eq(metrics_text(), " a/=2 b/x=3 b/y=4");
+    ck_assert_str_eq(metrics_text(), " a/=2 b/x=3 b/y=4 b/z-\xc3\xa9=6");
     ck_assert_ptr_nonnull(strstr(rig_line(&rig), "the metric \"a b\" of type \"\" is not shown"));
     ck_assert_str_eq(rig_line(&rig), "");
     rig_close(&rig);
@@ -1028,7 +1029,7 @@ TEST(an_overwritten_table_of_metrics_shows_no_wrong_or_repeated_key) /* X1 */
     memset(table->keys, 'a', sizeof table->keys);
     table->count = UINT64_MAX;
     table->keys[1] = table->keys[9] = (struct metric_key){"twice", "x"};
-    table->keys[5] = (struct metric_key){"a", "\"} 1"};
+    table->keys[5] = (struct metric_key){"a\"} 1", ""};
     ck_assert_str_eq(metrics_text(), " twice/x=0");
     rig_close(&rig);
 }
