@@ -12,6 +12,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text.h"
+
+#define DIAL_BLANKS " \t\r\n"
+
 int dial_begin(int fd, const struct sockaddr *address, socklen_t bytes)
 {
     struct sockaddr_storage own, other;
@@ -31,6 +35,18 @@ int dial_begin(int fd, const struct sockaddr *address, socklen_t bytes)
     (void)setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){1, 0}, sizeof(struct linger));
     errno = ECONNREFUSED;
     return -1;
+}
+
+struct slice dial_list_take(const char **list)
+{
+    const char *at = *list + text_mark_bytes(*list, strlen(*list));
+    at += strspn(at, DIAL_BLANKS);
+    const struct slice address = {at, strcspn(at, "," DIAL_BLANKS)};
+
+    at += address.size + strspn(at + address.size, DIAL_BLANKS);
+    *list = *at == ',' ? at + 1 : at;
+    if (*at == 0) *list = NULL;
+    return address;
 }
 
 bool dial_address_split(const char *address, char host[256], char port[8])

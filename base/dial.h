@@ -7,6 +7,12 @@
 #include <stdbool.h>
 #include <sys/socket.h>
 
+#include "base/slice.h"
+
+/* Take the first address of a list, and advance *list; it becomes NULL after the last one. A comma or white space,
+ * such as a line break, separates addresses. A comma too many gives an empty address. */
+struct slice dial_list_take(const char **list);
+
 /* Split HOST:PORT or [IPV6]:PORT. False: another form, or a port that is not a decimal number up to 65535. */
 bool dial_address_split(const char *address, char host[256], char port[8]);
 

@@ -177,7 +177,8 @@ static bool tail_is_remote(const char *endpoints)
     struct addrinfo *found;
     if (endpoints == NULL) return false;
 
-    snprintf(first, sizeof first, "%.*s", (int)strcspn(endpoints, ", "), endpoints);
+    const struct slice listed = dial_list_take(&endpoints);
+    snprintf(first, sizeof first, "%.*s", SLICE_WHOLE(listed));
     if (!dial_address_split(first, host, port) || getaddrinfo(host, NULL, NULL, &found) != 0) return false;
 
     bool is_remote = cli_try_bind(found->ai_addr, found->ai_addrlen) == EADDRNOTAVAIL;

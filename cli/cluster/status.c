@@ -13,6 +13,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "base/dial.h"
 #include "base/text.h"
 #include "cli/common/prose.h"
 #include "cli/shards/group_client.h"
@@ -47,15 +48,14 @@ static Lockstep__V1__OverviewResponse *status_prefer_member(const struct cli *cl
 {
     if (first == NULL || first->cluster->id[0] != 0) return first;
 
-    for (const char *at = endpoints; *at != 0;) {
+    while (endpoints != NULL) {
         char endpoint[LOCKSTEP_ENDPOINT_BYTES_MAX];
-        const size_t bytes = strcspn(at, ", ");
-        snprintf(endpoint, sizeof endpoint, "%.*s", (int)bytes, at);
-        at += bytes + strspn(at + bytes, ", ");
+        const struct slice listed = dial_list_take(&endpoints);
+        snprintf(endpoint, sizeof endpoint, "%.*s", SLICE_WHOLE(listed));
 
         struct lockstep_client *client;
         struct admin_failure failure;
-        if (bytes == 0 || cli_open_client(endpoint, cli->timeout_ms, &client, NULL, 0) != 0) continue;
+        if (listed.size == 0 || cli_open_client(endpoint, cli->timeout_ms, &client, NULL, 0) != 0) continue;
         Lockstep__V1__OverviewResponse *other = status_ask(cli, client, &failure);
         lockstep_client_close(client);
 

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/dial.h"
 #include "base/text.h"
 #include "clients/c/internal.h"
 
@@ -30,33 +31,21 @@ void client_free(struct lockstep_client *client)
     free(client);
 }
 
-/* Add the endpoints of a list "HOST:PORT,HOST:PORT". Spaces around an address are allowed. */
 static int add_listed(struct lockstep_client *client, const char *endpoints, char *why, size_t why_capacity)
 {
-    const char *at = endpoints;
-    for (;;) {
-        size_t bytes = strcspn(at, ",");
-        const char *next = at[bytes] == ',' ? at + bytes + 1 : NULL;
-
-        while (bytes > 0 && at[0] == ' ') {
-            at++;
-            bytes--;
-        }
-        while (bytes > 0 && at[bytes - 1] == ' ') bytes--;
-
+    while (endpoints != NULL) {
+        const struct slice listed = dial_list_take(&endpoints);
         char address[LOCKSTEP_ENDPOINT_BYTES_MAX];
-        if (bytes >= sizeof address)
-            return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "endpoint '%.40s...': longer than %d bytes", at,
-                             LOCKSTEP_ENDPOINT_BYTES_MAX - 1);
-        memcpy(address, at, bytes);
-        address[bytes] = 0;
+        if (listed.size >= sizeof address)
+            return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "endpoint '%.40s...': longer than %d bytes",
+                             listed.data, LOCKSTEP_ENDPOINT_BYTES_MAX - 1);
+        snprintf(address, sizeof address, "%.*s", SLICE_WHOLE(listed));
 
         struct endpoint *endpoint;
         int rc = endpoint_add(client, address, true, &endpoint, why, why_capacity);
         if (rc != 0) return rc;
-        if (next == NULL) return 0;
-        at = next;
     }
+    return 0;
 }
 
 static int say_no_memory(size_t bytes, char *why, size_t why_capacity)

@@ -32,6 +32,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/dial.h"
 #include "base/fds.h"
 #include "base/ids.h"
 #include "base/text.h"
@@ -515,11 +516,13 @@ const char *lockstep_tail_text(const struct lockstep_tail *tail)
 
 static int endpoint_read(struct lockstep_tail *tail, const char *endpoint, char *why, size_t why_capacity)
 {
-    if (endpoint != NULL && strchr(endpoint, ',') != NULL)
+    const char *rest = endpoint != NULL ? endpoint : getenv("LOCKSTEP_ENDPOINTS");
+    if (rest == NULL || rest[0] == 0) rest = "127.0.0.1:7401";
+
+    const struct slice first = dial_list_take(&rest);
+    if (endpoint != NULL && rest != NULL)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "a tail follows one node: name one of '%.200s'", endpoint);
-    if (endpoint == NULL) endpoint = getenv("LOCKSTEP_ENDPOINTS");
-    if (endpoint == NULL || endpoint[0] == 0) endpoint = "127.0.0.1:7401";
-    snprintf(tail->endpoint, sizeof tail->endpoint, "%.*s", (int)strcspn(endpoint, ","), endpoint);
+    snprintf(tail->endpoint, sizeof tail->endpoint, "%.*s", SLICE_WHOLE(first));
     return 0;
 }
 

@@ -80,6 +80,7 @@ final class Channel {
    */
   @SuppressWarnings({"deprecation", "unchecked"})
   static ManagedChannel connect(String endpoints, ChannelCredentials credentials, String authority) {
+    endpoints = endpoints.replaceAll("[,\\s\\uFEFF]+", " ").trim().replace(' ', ',');
     boolean isList = endpoints.contains(",");
     String target = isList ? "lockstep:///nodes" : "dns:///" + endpoints;
 

@@ -77,12 +77,14 @@ func connect(endpoints string, options ...grpc.DialOption) (*grpc.ClientConn, er
 
 	options = append(options,
 		grpc.WithDefaultServiceConfig(serviceConfig), grpc.WithKeepaliveParams(pings), grpc.WithConnectParams(redial))
-	if !strings.Contains(endpoints, ",") {
-		return grpc.Dial("dns:///"+endpoints, options...)
+
+	listed := strings.Fields(strings.NewReplacer(",", " ", "\ufeff", " ").Replace(endpoints))
+	if len(listed) <= 1 {
+		return grpc.Dial("dns:///"+strings.Join(listed, ""), options...)
 	}
 
 	var addresses []resolver.Address
-	for _, endpoint := range strings.Split(endpoints, ",") {
+	for _, endpoint := range listed {
 		addresses = append(addresses, resolver.Address{Addr: endpoint, ServerName: endpoint})
 	}
 

@@ -45,13 +45,21 @@ using Clock = std::chrono::system_clock;
 inline std::atomic<Clock::duration> clock_offset{Clock::duration::zero()};
 
 // Returns a channel for your stubs.
-// endpoints: "NAME:PORT" for a name with the addresses of all nodes, or "IPV4:PORT,IPV4:PORT,...".
+// listed: "NAME:PORT" for a name with the addresses of all nodes, or "IPV4:PORT,IPV4:PORT,...".
 // credentials, authority: for TLS; the authority is a name in every node's certificate.
-inline std::shared_ptr<grpc::Channel> Connect(const std::string &endpoints,
+inline std::shared_ptr<grpc::Channel> Connect(const std::string &listed,
                                               const std::shared_ptr<grpc::ChannelCredentials>
                                                   &credentials = grpc::InsecureChannelCredentials(),
                                               const std::string &authority = "")
 {
+    // Commas or white space separate the endpoints. A file may begin with a byte order mark.
+    std::string spaced = listed.rfind("\xEF\xBB\xBF", 0) == 0 ? listed.substr(3) : listed;
+    std::replace(spaced.begin(), spaced.end(), ',', ' ');
+    std::istringstream words(spaced);
+    std::string endpoints;
+    for (std::string word; words >> word;)
+        endpoints += (endpoints.empty() ? "" : ",") + word;
+
     const bool is_list = endpoints.find(',') != std::string::npos;
     if (endpoints.empty() ||
         (is_list && endpoints.find_first_not_of("0123456789.:,") != std::string::npos))

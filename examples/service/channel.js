@@ -54,6 +54,7 @@ class ReplyGone extends CallError {}
 // endpoints: "NAME:PORT" for a name with the addresses of all nodes, or "IPV4:PORT,IPV4:PORT,...".
 // credentials, authority: for TLS; the authority is a name in every node's certificate.
 function connect(Service, endpoints, credentials = grpc.credentials.createInsecure(), authority = undefined) {
+  endpoints = (endpoints.match(/[^,\s]+/g) ?? []).join(',');
   const isList = endpoints.includes(',');
   if (isList && !/^[0-9.:,]+$/.test(endpoints)) {
     throw new Error('list IPv4 addresses, or give one name that resolves to all nodes');

@@ -86,6 +86,7 @@ def connect(endpoints, credentials=None, authority=None):
     endpoints: "NAME:PORT" for a name with the addresses of all nodes, or "IPV4:PORT,IPV4:PORT,...".
     credentials, authority: for TLS; the authority is a name in every node's certificate.
     """
+    endpoints = ",".join(re.findall(r"[^,\s\ufeff]+", endpoints))
     if "," not in endpoints:
         target = f"dns:///{endpoints}"
     elif re.fullmatch(r"[0-9.:,]+", endpoints):

@@ -145,7 +145,7 @@ class Client {
    * @param {api.ClientOptions} options
    */
   constructor(endpoints = process.env.LOCKSTEP_ENDPOINTS || LOCAL, options = {}) {
-    const list = typeof endpoints === 'string' ? endpoints.split(',').map((endpoint) => endpoint.trim()) : endpoints;
+    const list = typeof endpoints === 'string' ? endpoints.trim().split(/\s*,\s*|\s+/) : endpoints;
     if (!Array.isArray(list) || list.length === 0 || !list.every((endpoint) => /^[^\s/]+:\d+$/.test(endpoint))) {
       throw new TypeError(`the endpoints must be a list of HOST:PORT, and not ${JSON.stringify(endpoints)}`);
     }

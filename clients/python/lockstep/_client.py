@@ -136,7 +136,7 @@ class AsyncClient:
         if endpoints is None:
             endpoints = os.environ.get("LOCKSTEP_ENDPOINTS") or LOCAL_ENDPOINTS
         if isinstance(endpoints, str):
-            endpoints = endpoints.split(",")
+            endpoints = re.split(r"\s*,\s*|\s+", endpoints.lstrip("\ufeff").strip())
 
         # A host is printable ASCII without a slash, which rules out URLs.
         listed = [endpoint.strip() for endpoint in endpoints]
