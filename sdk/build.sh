@@ -145,42 +145,63 @@ includes_sql() {
         { [ ! -f "$work/lockstep/sql.h" ] && grep -Iq '^#include <lockstep/sql\.h>' -- "$@"; }
 }
 
-# protoc needs its include path before it can write descriptors, so the next two functions must read the sources.
+# filter_descriptors FILTER - cli/kit/descriptor_filter.h lists the filters.
+filter_descriptors() { "$work/sdk/lockstep" --descriptor-filter "$1" <"$work/descriptors"; }
 
-# Print the include directory for a .proto file. This is the file's own directory, minus the package if the path ends
-# with it: api/shop/v1/item.proto in package shop.v1 gives api.
+refuse_protos() {
+    refuse "protoc failed; see its messages above. A type of another file needs a line such as" \
+        'import "google/protobuf/timestamp.proto"; add include directories with --flags -IDIRECTORY'
+}
+
+# Print an -I argument for each directory above these .proto files, the nearest first.
+proto_ancestors() {
+    for path; do
+        case $path in *.proto) path=$(realpath -s "$path") ;; *) continue ;; esac
+        while path=${path%/*} && [ -n "$path" ]; do printf -- '-I%s\n' "$path"; done
+    done
+}
+
+# proto_inspect FILE SOURCE... - let protoc parse one file. The include directories follow from the packages and the
+# imports, which are not known yet, so offer every directory that could be one.
+proto_inspect() {
+    { echo -I/ && cat "$work/protoc.flags" && proto_ancestors "$@" && realpath -s "$1"; } >"$work/protoc.inspect"
+    protoc "@$work/protoc.inspect" -I"$PWD" --descriptor_set_out="$work/descriptors" 2>"$work/protoc.errors" && return
+    cat "$work/protoc.errors" >&2
+    refuse_protos
+}
+
+# Print the include directory for the inspected file. This is the file's own directory, minus the package if the path
+# ends with it: api/shop/v1/item.proto in package shop.v1 gives api.
 proto_root() {
-    folder=$(dirname "$1") package_path=$(sed -n 's/^package  *\([A-Za-z0-9_.]*\).*/\1/p' "$1" | tr . /)
+    folder=$(dirname "$1") package_path=$(filter_descriptors packages | tr . /)
     case /$folder in */"$package_path") folder=${folder%"$package_path"} ;; esac
     realpath -s "${folder:-.}"
 }
 
-# Print the include directory for each import that refers to another file among the arguments.
+# Print the include directory for each import of the inspected file that refers to a file among the arguments.
 import_roots() {
-    grep -Ih '^import' -- "$@" | cut -d '"' -f 2 | while read -r import; do
+    filter_descriptors imports | while read -r import; do
         for source; do
             case /$source in */"$import") realpath -s "${source%"$import"}." ;; esac
         done
     done
 }
 
-# filter_descriptors FILTER - cli/kit/descriptor_filter.h lists the filters.
-filter_descriptors() { "$work/sdk/lockstep" --descriptor-filter "$1" <"$work/descriptors"; }
-
 # Make descriptors.inc from the .proto files among the arguments, and from their imports.
 generate_descriptors() {
-    {
-        for flag in $(printf '%s' "$flags" | sed 's/-I  */-I/g'); do
-            case $flag in -I?*) realpath -sm -- "${flag#-I}" ;; esac
-        done
-        import_roots "$@"
-    } | sed 's/^/-I/' >"$work/protoc.arguments"
-    for source; do
-        case $source in *.proto) printf -- '-I%s\n%s\n' "$(proto_root "$source")" "$(realpath -s "$source")" ;; esac
-    done >>"$work/protoc.arguments"
+    for flag in $(printf '%s' "$flags" | sed 's/-I  */-I/g'); do
+        case $flag in -I?*) realpath -sm -- "${flag#-I}" ;; esac
+    done | sed 's/^/-I/' >"$work/protoc.flags"
+
+    cp "$work/protoc.flags" "$work/protoc.arguments"
+    for proto; do
+        case $proto in *.proto) proto_inspect "$proto" "$@" ;; *) continue ;; esac
+        import_roots "$@" | sed 's/^/-I/' >>"$work/protoc.arguments"
+        printf -- '-I%s\n%s\n' "$(proto_root "$proto")" "$(realpath -s "$proto")" >>"$work/protoc.files"
+    done
+    cat "$work/protoc.files" >>"$work/protoc.arguments"
     protoc "@$work/protoc.arguments" -I"$PWD" --include_imports --descriptor_set_out="$work/descriptors" ||
-        refuse "protoc failed; see its messages above. A type of another file needs a line such as" \
-            'import "google/protobuf/timestamp.proto"; add include directories with --flags -IDIRECTORY'
+        refuse_protos
 
     if [ -n "$(filter_descriptors http-rules)" ]; then
         echo "warning: the google.api.http rules are ignored; send POST to /PACKAGE.SERVICE/METHOD, or to a method's" \

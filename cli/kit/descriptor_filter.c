@@ -133,11 +133,21 @@ static bool simplify_set(struct buffer *out, const struct lockstep_wire_field *f
 
 /* --- the filters --- */
 
-static void descriptor_filter_list(struct buffer *out, struct slice descriptor)
+/* Print each value of a text field on a line. */
+static void descriptor_filter_list(struct buffer *out, struct slice descriptor, uint32_t number)
 {
-    struct slice name = descriptor_field(descriptor, DESCRIPTOR_NAME);
-    rewrite_append(out, name.data, name.size);
-    rewrite_append(out, "\n", 1);
+    struct lockstep_wire fields = lockstep_wire_of(descriptor.data, descriptor.size);
+
+    for (struct slice text; descriptor_next(&fields, number, &text);) {
+        rewrite_append(out, text.data, text.size);
+        rewrite_append(out, "\n", 1);
+    }
+}
+
+static void descriptor_filter_list_files(struct buffer *out, struct lockstep_wire set, uint32_t number)
+{
+    for (struct slice file; descriptor_next(&set, DESCRIPTOR_SET_FILE, &file);)
+        descriptor_filter_list(out, file, number);
 }
 
 static void descriptor_filter_http_rules(struct buffer *out, struct slice file)
@@ -149,7 +159,7 @@ static void descriptor_filter_http_rules(struct buffer *out, struct slice file)
         struct lockstep_wire methods = lockstep_wire_of(service.data, service.size);
         while (descriptor_next(&methods, DESCRIPTOR_SERVICE_METHOD, &method)) {
             rule = descriptor_field(descriptor_field(method, DESCRIPTOR_METHOD_OPTIONS), DESCRIPTOR_OPTIONS_HTTP_RULE);
-            if (rule.size > 0) descriptor_filter_list(out, method);
+            if (rule.size > 0) descriptor_filter_list(out, method, DESCRIPTOR_NAME);
         }
     }
 }
@@ -159,7 +169,11 @@ static void descriptor_filter_run(struct buffer *out, const char *filter, struct
     struct slice file;
 
     if (strcmp(filter, "files") == 0) {
-        while (descriptor_next(&set, DESCRIPTOR_SET_FILE, &file)) descriptor_filter_list(out, file);
+        descriptor_filter_list_files(out, set, DESCRIPTOR_NAME);
+    } else if (strcmp(filter, "packages") == 0) {
+        descriptor_filter_list_files(out, set, DESCRIPTOR_FILE_PACKAGE);
+    } else if (strcmp(filter, "imports") == 0) {
+        descriptor_filter_list_files(out, set, DESCRIPTOR_FILE_IMPORT);
     } else if (strcmp(filter, "http-rules") == 0) {
         while (descriptor_next(&set, DESCRIPTOR_SET_FILE, &file)) descriptor_filter_http_rules(out, file);
     } else if (strcmp(filter, "protobuf-c") == 0) {
