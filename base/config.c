@@ -70,7 +70,7 @@ int config_complain(const struct config *config, struct config_place place, stru
     va_start(arguments, format);
     int used = snprintf(error->text, sizeof error->text, "%s:%u:%u: ", config->name, place.line, place.column);
     if (used > 0 && (size_t)used < sizeof error->text) {
-        vsnprintf(error->text + used, sizeof error->text - (size_t)used, format, arguments);
+        text_vformat(error->text + used, sizeof error->text - (size_t)used, format, arguments);
     }
     va_end(arguments);
 

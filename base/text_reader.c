@@ -111,31 +111,46 @@ char *text_reader_next(struct text_reader *reader)
     return (char *)reader->input.memory + ((const uint8_t *)line.data - reader->input.memory);
 }
 
-/* Append the input that has arrived. Returns false if it does not fit. */
-static bool text_reader_drain(struct text_reader *reader, struct buffer *to)
+bool text_reader_is_blank(struct slice line)
+{
+    return strspn(line.data, " \t") == line.size;
+}
+
+/* Append the input that has arrived. Returns false if it does not fit.
+ * kept_bytes  the size of `to` without the blank lines at its end */
+static bool text_reader_drain(struct text_reader *reader, struct buffer *to, size_t *kept_bytes)
 {
     if (reader->is_binary) {
         (void)buffer_append(to, buffer_bytes(&reader->input), buffer_count(&reader->input));
         buffer_clear(&reader->input);
+        *kept_bytes = buffer_count(to);
         if (reader->has_read_all) reader->status = TEXT_READER_ENDED;
     }
 
     for (struct slice line; text_reader_take(reader, &line);) {
-        if (reader->line_count > 1) (void)buffer_append(to, "\n", 1);
+        const bool is_first = buffer_count(to) == 0;
+        const bool is_blank = text_reader_is_blank(line);
+        if (is_first && is_blank) continue;
+
+        if (!is_first) (void)buffer_append(to, "\n", 1);
         (void)buffer_append(to, line.data, line.size);
+        if (!is_blank) *kept_bytes = buffer_count(to);
     }
     return !to->incomplete;
 }
 
 bool text_reader_read_all(struct text_reader *reader, struct buffer *to)
 {
+    size_t kept_bytes = 0;
     while (reader->status == TEXT_READER_OPEN) {
         text_reader_wait(reader);
-        if (text_reader_drain(reader, to)) continue;
+        if (text_reader_drain(reader, to, &kept_bytes)) continue;
 
         reader->status = TEXT_READER_TOO_LONG;
         text_format(reader->why, sizeof reader->why, "the input is longer than %s",
                     text_about_bytes(to->limit_bytes).text);
     }
+
+    buffer_truncate(to, kept_bytes);
     return reader->status == TEXT_READER_ENDED;
 }

@@ -46,8 +46,12 @@ void text_reader_fill(struct text_reader *reader);
 /* Wait for the next line, which the caller may change. Returns NULL at the end, and after a failure. */
 char *text_reader_next(struct text_reader *reader);
 
-/* Append the whole input to `to`: the lines with an LF between them, or the unchanged bytes if the reader is binary.
- * Returns false after a failure. Exceeding the limit of `to` is TEXT_READER_TOO_LONG. */
+/* Whether a line from the reader has only spaces and tabs, or nothing. */
+bool text_reader_is_blank(struct slice line);
+
+/* Put the whole input into the empty buffer `to`: the lines with an LF between them, except for blank lines at either
+ * end. A binary reader changes nothing. Returns false after a failure. Exceeding the limit of `to` is
+ * TEXT_READER_TOO_LONG. */
 bool text_reader_read_all(struct text_reader *reader, struct buffer *to);
 
 #endif

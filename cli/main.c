@@ -317,7 +317,8 @@ int main(int argc, char **argv)
     }
 
     signal(SIGPIPE, SIG_IGN); /* report a closed pipe as a write error */
-    struct cli cli = {.program = argv[0], .terminal = isatty(1) == 1, .json = wants_json(argv, argc)};
+    const struct text_shell_word program = text_shell_word(argv[0]);
+    struct cli cli = {.program = program.text, .terminal = isatty(1) == 1, .json = wants_json(argv, argc)};
     argc--;
     argv++;
     if (argc == 0) {

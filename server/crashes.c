@@ -210,7 +210,16 @@ void crashes_log_dump(struct diagnostics *log, int pid)
             text_append(path, sizeof path, "*");
     }
 
+    /* A wildcard must stay outside the quotes. */
+    char core[sizeof path] = "";
+    char parts[sizeof path];
+    strcpy(parts, path);
+    for (char *rest = parts; rest != NULL;) {
+        const char *part = strsep(&rest, "*");
+        text_append(core, sizeof core, "%s%s", part[0] != 0 ? text_shell_word(part).text : "", rest != NULL ? "*" : "");
+    }
+
     (void)!readlink("/proc/self/exe", program, sizeof program - 1);
     diagnostics_format(log, NODE_LOG_WARN, "core", "the state machine's core dump goes to %s; run: gdb %s %s", path,
-                       program, path);
+                       text_shell_word(program).text, core);
 }

@@ -212,7 +212,7 @@ static void line_make(const struct diagnostics *log, struct line *line, enum nod
 
     int more = snprintf(line->text + at, sizeof line->text - at, "%s", text);
     size_t bytes = at + (size_t)more;
-    if (bytes > DIAGNOSTICS_LINE_BYTES_MAX) bytes = DIAGNOSTICS_LINE_BYTES_MAX;
+    if (bytes > DIAGNOSTICS_LINE_BYTES_MAX) bytes = text_utf8_whole_bytes(line->text, DIAGNOSTICS_LINE_BYTES_MAX);
 
     /* The text may come from a client or a plugin, and must not forge log lines or send terminal escapes. */
     for (size_t i = 0; i < bytes; i++) {
@@ -328,7 +328,7 @@ void diagnostics_format(struct diagnostics *log, enum node_log_level level, cons
     va_list arguments;
 
     va_start(arguments, format);
-    (void)vsnprintf(text, sizeof text, format, arguments);
+    text_vformat(text, sizeof text, format, arguments);
     va_end(arguments);
     diagnostics_line(log, level, module, text);
 }

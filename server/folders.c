@@ -48,8 +48,8 @@ int folder_check_owner(const char *directory, char *why, size_t why_capacity)
 
         (void)snprintf(self, sizeof self, "%s", user_name(geteuid()));
         return text_fail(LOCKSTEP_EIO, why, why_capacity,
-                         "%.300s belongs to %s, and this node runs as %s; change the owner: chown -R %s %.300s", path,
-                         user_name(about.st_uid), self, self, directory);
+                         "%.300s belongs to %s, and this node runs as %s; change the owner: chown -R %s %s", path,
+                         user_name(about.st_uid), self, self, text_shell_word(directory).text);
     }
     return 0;
 }
@@ -92,9 +92,9 @@ static int writers_check(const char *what, const char *path, char *why, size_t w
     bool is_public = (about.st_mode & S_ISVTX) != 0;
     return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                      "%s %.300s: other users may write it; on a volume that only this node can reach, set "
-                     "check_file_modes = false; otherwise %s: chmod go-w %.300s",
+                     "check_file_modes = false; otherwise %s: chmod go-w %s",
                      what, path, is_public ? "use a private directory, or if no other program uses this one" : "run",
-                     path);
+                     text_shell_word(path).text);
 }
 
 int folders_find_plugin(const struct server_options *options, char *ret_path, size_t capacity, char *why,

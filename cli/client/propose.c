@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* propose.c - `lockstep propose`: sends the command given as arguments, or each line of standard input on a stream.
+/* propose.c - `lockstep propose`: sends one command, from the arguments or all of standard input, or sends each line
+ * of standard input on a stream.
  *
  * In a session, a command with an unknown outcome is retried and applied once. With --no-session, no command is sent
  * twice. For a state machine with entities, the text is in the entity *notation*, and is translated into a protobuf
@@ -7,7 +8,7 @@
  *
  * Lines of standard input are pipelined and applied in order. After the first line that could not be applied, no
  * more lines are sent, and its number is printed so that the user can continue from there. A line that the state
- * machine rejects, or that crashes it, fails alone, but stops later SQL that would discard data. Thread: main. */
+ * machine rejects, or that crashes it, fails alone. Thread: main. */
 #include <errno.h>
 #include <inttypes.h>
 #include <poll.h>
@@ -18,16 +19,20 @@
 #include <unistd.h>
 
 #include "base/text.h"
-#include "cli/client/sql_line.h"
+#include "base/text_reader.h"
+#include "cli/client/input.h"
 #include "cli/common/cli.h"
 #include "cli/common/entity_text.h"
 
-enum { OPERATOR, NO_SESSION, KEY };
+enum { OPERATOR, NO_SESSION, KEY, WHOLE, LINES, BINARY };
 static const struct cli_flag flags[] = {
     [OPERATOR] = {"operator", NULL, "send messages to entities as an operator, as with 'lockstep ask'"},
     [NO_SESSION] = {"no-session", NULL,
                     "do not open a session; saves a round trip, but a command with an unknown outcome is not retried"},
     [KEY] = {"idempotency-key", "KEY", CLI_KEY_HELP},
+    [WHOLE] = {"whole", NULL, "with -, send all of standard input as one command; the default for 'sql'"},
+    [LINES] = {"lines", NULL, "with -, send each line as a command; the default for other state machines"},
+    [BINARY] = {"binary", NULL, "with -, do not read the input as text; only a line feed ends a line"},
     {NULL, NULL, NULL},
 };
 
@@ -70,11 +75,19 @@ static enum notation_use propose_use(const struct cli *cli)
 
 /* --- one command --- */
 
+#define PROPOSE_LINES_ADVICE "split it into smaller files, or write a command on each line and pass --lines"
+
 struct propose_run {
     const struct cli *cli;
     enum pb_kind kind;
     int exit_code;
 };
+
+/* A node's ETOOBIG arrives as INVALID_ARGUMENT, which has no other cause for a plain command. */
+static bool propose_is_too_large(const struct propose_run *run, const struct lockstep_result *result)
+{
+    return run->kind == KIND_PLAIN && result->error == LOCKSTEP_EINVAL;
+}
 
 static void propose_ended(void *context, const struct lockstep_result *answer)
 {
@@ -85,6 +98,9 @@ static void propose_ended(void *context, const struct lockstep_result *answer)
     if (run->cli->json) {
         propose_print_json(result, 0);
         if (result->error != 0) fprintf(stderr, "lockstep: propose: %s\n", result->text);
+    } else if (propose_is_too_large(run, result) && input_is_named(run->cli)) {
+        const int problem_bytes = text_split_error(result->text).problem_bytes;
+        (void)cli_fail(run->cli, run->exit_code, "propose", PROPOSE_LINES_ADVICE, "%.*s", problem_bytes, result->text);
     } else if (result->error != 0) {
         run->exit_code = cli_fail_result(run->cli, "propose", result);
     } else if (result->code != 0) {
@@ -94,51 +110,67 @@ static void propose_ended(void *context, const struct lockstep_result *answer)
     }
 }
 
-/* Join the arguments into one command, send it, and wait for the result. Returns the exit code. */
-static int propose_words(const struct cli *cli, struct lockstep_client *client, const char *key)
+/* Send one command, and wait for the result. Returns the exit code. */
+static int propose_send(const struct cli *cli, struct lockstep_client *client, struct slice text, const char *key)
 {
     struct propose_run run = {.cli = cli, .exit_code = EXIT_USAGE};
-    struct buffer text, request;
-    buffer_open(&text, SIZE_MAX / 4);
+    struct buffer request;
     buffer_open(&request, SIZE_MAX / 4);
-    cli_join_words(cli, &text);
 
-    const bool is_notation = entity_text_is_for(client, slice_of_buffer(&text));
-    if (is_notation) run.kind = entity_text_translate("propose", slice_of_buffer(&text), propose_use(cli), &request);
-    const struct slice command = slice_of_buffer(is_notation ? &request : &text);
+    const bool is_notation = entity_text_is_for(client, text);
+    if (is_notation) run.kind = entity_text_translate("propose", text, propose_use(cli), &request);
+    const struct slice command = is_notation ? slice_of_buffer(&request) : text;
     const struct lockstep_proposal proposal = {
         .command = command.data, .command_bytes = command.size, .kind = run.kind, .idempotency_key = key};
 
     /* A failed translation returns KIND_PLAIN. Nothing is sent then, and the exit code stays EXIT_USAGE. */
-    int started = text.incomplete ? LOCKSTEP_ENOMEM : 0;
-    if (started == 0 && (!is_notation || run.kind != KIND_PLAIN))
-        started = lockstep_propose(client, &proposal, propose_ended, &run);
+    int started = 0;
+    if (!is_notation || run.kind != KIND_PLAIN) started = lockstep_propose(client, &proposal, propose_ended, &run);
     if (started == 0)
         cli_wait(cli, client);
     else
-        run.exit_code = cli_fail(cli, text.incomplete ? EXIT_FAILED : EXIT_REFUSED, "propose", "", "%s",
-                                 lockstep_error_text(started));
+        run.exit_code = cli_fail(cli, EXIT_REFUSED, "propose", "", "%s", lockstep_error_text(started));
 
     buffer_close(&request);
-    buffer_close(&text);
     return run.exit_code;
+}
+
+static int propose_one(const struct cli *cli, struct lockstep_client *client, const char *key)
+{
+    struct buffer text;
+    int rc = input_read_request(cli, cli->values[BINARY] != NULL, PROPOSE_LINES_ADVICE, &text);
+    if (rc == EXIT_OK) rc = propose_send(cli, client, slice_of_buffer(&text), key);
+
+    buffer_close(&text);
+    return rc;
 }
 
 /* --- lines of standard input --- */
 
-enum { LINES_COMMANDS_MAX = 256, LINES_MESSAGES_MAX = 16, LINES_BYTES = 2 << 20 };
+enum {
+    LINES_COMMANDS_MAX = 256,
+    LINES_MESSAGES_MAX = 16,
+    LINES_UNANSWERED_MAX = LINES_COMMANDS_MAX * (LINES_MESSAGES_MAX + 1), /* including the next message */
+    LINES_REQUESTS_BYTES = 2 * TEXT_READER_BYTES_MAX,
+};
+
+struct unanswered_line {
+    uint64_t number; /* in the input, which may also have blank lines */
+    enum pb_kind kind;
+};
 
 struct lines {
     const struct cli *cli;
     struct lockstep_client *client;
-    bool has_looked, is_notation;                           /* decided once, from the first line */
-    struct buffer requests;                                 /* of the next message, for lines in the notation */
-    uint8_t kinds[LINES_COMMANDS_MAX * LINES_MESSAGES_MAX]; /* of the unanswered lines, as a ring */
-    struct buffer input;                                    /* up to LINES_BYTES that are not sent yet */
-    bool at_end;                                            /* standard input has ended */
-    bool stopped;                                           /* send no more lines */
-    int exit_code;
-    uint64_t sent, answered, applied, refused; /* numbers of lines */
+    struct text_reader reader;
+    struct unanswered_line unanswered[LINES_UNANSWERED_MAX]; /* a ring */
+    bool has_looked, is_notation;                            /* decided once, from the first command */
+    struct buffer requests;                                  /* of the next message, for lines in the notation */
+    uint32_t unsent;                           /* the proposals of the next message; they point into the reader */
+    bool stopped;                              /* send no more lines */
+    int exit_code, input_code;                 /* for the results of the lines; for a failure of the reader */
+    uint64_t sent, answered, applied, refused; /* counts of commands */
+    uint64_t reported;                         /* the number of the line that was answered last */
     uint64_t unnamed;                          /* the first of the failed lines since the last applied line; 0 = none */
     uint64_t heard_ns;                         /* time of the last answer or send */
     bool shows_progress;
@@ -174,9 +206,13 @@ static void lines_show_progress(struct lines *lines)
 }
 
 /* Report the result of the next line. Results arrive in input order. */
-static void line_ended(struct lines *lines, const struct lockstep_result *result)
+static void line_ended(struct lines *lines, uint64_t line, const struct lockstep_result *result)
 {
-    uint64_t line = ++lines->answered;
+    /* Repeat blank lines, so that a reply has the same line number as its command. */
+    while (++lines->reported < line)
+        if (!lines->cli->json) fputc('\n', stdout);
+
+    lines->answered++;
     if (result->error != 0) show_progress_end(&lines->shown_ns);
     if (lines->cli->json) propose_print_json(result, line);
 
@@ -239,9 +275,9 @@ static void lines_answered(void *context, uint64_t tag, const struct lockstep_re
     (void)tag;
     struct lines *lines = context;
     for (uint32_t i = 0; i < count; i++) {
-        const struct lockstep_result shown =
-            entity_text_result(lines->kinds[lines->answered % sizeof lines->kinds], &results[i]);
-        line_ended(lines, &shown);
+        const struct unanswered_line *line = &lines->unanswered[lines->answered % LINES_UNANSWERED_MAX];
+        const struct lockstep_result shown = entity_text_result(line->kind, &results[i]);
+        line_ended(lines, line->number, &shown);
     }
 
     /* A program that writes the input may wait for this answer; write errors are reported at the end. */
@@ -260,110 +296,59 @@ static void lines_lost(void *context, int error, const char *text)
     snprintf(lines->lost_text, sizeof lines->lost_text, "%s", text);
 }
 
-/* Read the available input. Returns false if the line is too long. */
-static bool read_some(struct lines *lines)
+/* Add a line to the next message. */
+static void lines_add_proposal(struct lines *lines, struct slice line)
 {
-    struct buffer *input = &lines->input;
-    const size_t capacity = LINES_BYTES - buffer_count(input);
-    if (capacity == 0) return false;
+    const size_t begin = buffer_count(&lines->requests);
+    if (!lines->has_looked) lines->is_notation = entity_text_is_for(lines->client, line);
+    lines->has_looked = true;
 
-    ssize_t n = read(0, buffer_claim(input, capacity), capacity);
-    if (n > 0) buffer_commit(input, (size_t)n);
-    if (n > 0 || (n < 0 && (errno == EINTR || errno == EAGAIN))) return true;
+    /* Send a malformed line untranslated, so that its rejection appears in order among the replies. */
+    const enum pb_kind kind = lines->is_notation
+                                  ? entity_text_translate("propose", line, propose_use(lines->cli), &lines->requests)
+                                  : KIND_PLAIN;
+    if (kind != KIND_PLAIN)
+        line = slice_of_bytes(buffer_bytes(&lines->requests) + begin, buffer_count(&lines->requests) - begin);
 
-    /* End of input. Terminate an unfinished last line, so that it is sent too. */
-    lines->at_end = true;
-    if (buffer_count(input) > 0 && buffer_bytes(input)[buffer_count(input) - 1] != '\n') buffer_append(input, "\n", 1);
-    return true;
+    lines->unanswered[(lines->sent + lines->unsent) % LINES_UNANSWERED_MAX] =
+        (struct unanswered_line){.number = lines->reader.line_count, .kind = kind};
+    lines->proposals[lines->unsent++] =
+        (struct lockstep_proposal){.command = line.data, .command_bytes = line.size, .kind = kind};
 }
 
-/* Stop the input before the next line. */
-static void lines_stop_before(struct lines *lines, const char *reason, const char *advice)
-{
-    show_progress_end(&lines->shown_ns);
-    (void)fflush(stdout);
-    fprintf(stderr,
-            "lockstep: propose: line %" PRIu64 " %s, so the input stops before it" TEXT_ADVICE_BREAK
-            "%ssend a script as one request: lockstep propose -- \"$(cat FILE)\"\n",
-            lines->sent + 1, reason, advice);
-
-    lines->stopped = true;
-    if (lines->exit_code == EXIT_OK) lines->exit_code = EXIT_REFUSED;
-}
-
-/* Each line is a separate request, which makes two kinds of SQL script dangerous. A statement that writes rows may have
- * its WHERE on the next line, and so must end with a semicolon. And a script may discard data whose copy has failed,
- * because its transaction or its temporary table was rejected. So such a line waits until all earlier ones have
- * succeeded.
- * unsent_count  the lines that would precede it in the same message */
-static bool lines_hold_back(struct lines *lines, struct slice line, uint32_t unsent_count)
-{
-    const struct sql_line sql = sql_line_examine(line);
-    if (!sql.discards_data && !sql.is_unfinished) return false;
-    if (unsent_count > 0 || lines->answered < lines->sent) return true;
-
-    if (sql.discards_data && lines->exit_code != EXIT_OK)
-        lines_stop_before(lines, "could discard data after an earlier line has failed", "");
-    else if (sql.is_unfinished)
-        lines_stop_before(lines, "could be an incomplete SQL statement", "end the line with a semicolon, or ");
-    return lines->stopped;
-}
-
-/* Split the complete lines into commands, as many as fit in a message. Returns their number. */
-static uint32_t lines_split(struct lines *lines, size_t *ret_bytes)
-{
-    uint32_t count = 0;
-    struct slice rest = slice_of_buffer(&lines->input);
-    buffer_clear(&lines->requests);
-    for (; count < LINES_COMMANDS_MAX && memchr(rest.data, '\n', rest.size) != NULL; count++) {
-        if (lines_hold_back(lines, slice_before(rest, '\n'), count)) break;
-
-        struct slice line = slice_split(&rest, '\n');
-        const size_t begin = buffer_count(&lines->requests);
-        if (!lines->has_looked) lines->is_notation = entity_text_is_for(lines->client, line);
-        lines->has_looked = true;
-
-        /* Send a malformed line untranslated, so that its rejection appears in order among the replies. */
-        const enum pb_kind kind =
-            lines->is_notation ? entity_text_translate("propose", line, propose_use(lines->cli), &lines->requests)
-                               : KIND_PLAIN;
-        if (kind != KIND_PLAIN)
-            line = slice_of_bytes(buffer_bytes(&lines->requests) + begin, buffer_count(&lines->requests) - begin);
-
-        lines->proposals[count] =
-            (struct lockstep_proposal){.command = line.data, .command_bytes = line.size, .kind = kind};
-        lines->kinds[(lines->sent + count) % sizeof lines->kinds] = (uint8_t)kind;
-    }
-
-    *ret_bytes = buffer_count(&lines->input) - rest.size;
-    return count;
-}
-
-static bool has_line(const struct lines *lines)
-{
-    return memchr(buffer_bytes(&lines->input), '\n', buffer_count(&lines->input)) != NULL;
-}
-
-/* Send the buffered lines while the stream has capacity. Input is consumed only after a successful send, so a full
- * stream loses nothing. */
+/* Send the lines that have arrived. If the stream is full, the next message waits in lines->proposals. */
 static void propose_send_lines(struct lines *lines, struct lockstep_stream *stream)
 {
-    while (!lines->stopped && lockstep_stream_capacity(stream) > 0) {
-        size_t bytes;
-        uint32_t count = lines_split(lines, &bytes);
-        if (count == 0 || lockstep_stream_send(stream, lines->proposals, count, 0) != 0) return;
+    while (!lines->stopped) {
+        struct slice line;
+        while (lines->unsent < LINES_COMMANDS_MAX && text_reader_take(&lines->reader, &line)) {
+            if (lines->reader.is_binary || !text_reader_is_blank(line)) lines_add_proposal(lines, line);
+        }
 
-        buffer_consume(&lines->input, bytes);
-        lines->sent += count;
-        lines->sent_bytes += bytes;
+        if (lines->unsent == 0 || lockstep_stream_capacity(stream) == 0) return;
+        if (lockstep_stream_send(stream, lines->proposals, lines->unsent, 0) != 0) return;
+
+        lines->sent += lines->unsent;
+        lines->sent_bytes = lines->reader.taken_bytes;
         lines->heard_ns = cli_now_ns();
+        lines->unsent = 0;
+        buffer_clear(&lines->requests);
     }
+}
+
+/* Report a failure of the reader once. The earlier lines are still sent and answered. */
+static void lines_check_input(struct lines *lines)
+{
+    if (lines->reader.why[0] == 0 || lines->input_code != EXIT_OK) return;
+
+    show_progress_end(&lines->shown_ns);
+    lines->input_code = input_fail(lines->cli, &lines->reader, "write one command per line");
 }
 
 /* Whether to give up: lines are waiting, but no leader was found in time. */
 static bool lines_give_up(struct lines *lines, const struct lockstep_stream *stream)
 {
-    if (lines->sent > lines->answered || !has_line(lines) || lockstep_stream_capacity(stream) > 0) return false;
+    if (lines->sent > lines->answered || lines->unsent == 0 || lockstep_stream_capacity(stream) > 0) return false;
 
     bool is_shut_out = cli_error_is_permanent(lines->lost_error);
     uint64_t timeout_ms = lines->cli->timeout_ms != 0 ? lines->cli->timeout_ms : LOCKSTEP_DEADLINE_MS_DEFAULT;
@@ -384,13 +369,16 @@ static int lines_loop(struct lines *lines, struct lockstep_stream *stream)
 {
     for (;;) {
         propose_send_lines(lines, stream);
+        lines_check_input(lines);
+
         bool all_answered = lines->sent == lines->answered;
-        if (all_answered && (lines->stopped || (lines->at_end && !has_line(lines)))) return lines->exit_code;
+        bool has_input = lines->reader.status == TEXT_READER_OPEN;
+        if (all_answered && (lines->stopped || (lines->unsent == 0 && !has_input))) return lines->exit_code;
         if (lines_give_up(lines, stream)) return lines->exit_code;
 
         /* Read only while the stream has space for more commands, so that the program that writes the input has to
          * wait. */
-        bool reads = !lines->at_end && !lines->stopped && !has_line(lines);
+        bool reads = has_input && !lines->stopped && lines->unsent == 0;
         fflush(stdout); /* a program that writes line by line also reads the answers line by line */
         int wait_ms = lockstep_client_timeout_ms(lines->client);
         struct pollfd fds[2] = {{.fd = lockstep_client_fd(lines->client), .events = POLLIN},
@@ -400,12 +388,7 @@ static int lines_loop(struct lines *lines, struct lockstep_stream *stream)
 
         if (lockstep_client_poll(lines->client, 0) != 0)
             return cli_fail(lines->cli, EXIT_FAILED, "poll", "", "epoll is not available");
-        if (fds[1].revents != 0 && !read_some(lines)) {
-            show_progress_end(&lines->shown_ns);
-            lines->exit_code = cli_fail(lines->cli, EXIT_REFUSED, "propose", "write one command per line",
-                                        "line %" PRIu64 " is longer than %s", lines->sent + 1, show_bytes(LINES_BYTES));
-            lines->stopped = true; /* still wait for the sent lines: one of them may have a more serious error */
-        }
+        if (fds[1].revents != 0) text_reader_fill(&lines->reader);
     }
 }
 
@@ -413,9 +396,8 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
 {
     static struct lines lines;
     lines = (struct lines){.cli = cli, .client = client, .heard_ns = cli_now_ns()};
-    buffer_open(&lines.requests, 2 * LINES_BYTES);
-    (void)buffer_claim(&lines.requests, 2 * LINES_BYTES); /* proposals point here, so it must not move */
-    buffer_open(&lines.input, 2 * LINES_BYTES);
+    buffer_open(&lines.requests, LINES_REQUESTS_BYTES);
+    text_reader_open(&lines.reader, STDIN_FILENO, cli->values[BINARY] != NULL);
     lines_prepare_progress(&lines);
 
     struct lockstep_stream_options options = {
@@ -430,13 +412,15 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
     struct lockstep_stream *stream = NULL;
     int rc;
 
-    /* A buffer that is at most half full never grows, so no later claim fails. */
-    if (buffer_claim(&lines.input, 2 * LINES_BYTES) == NULL || lockstep_stream_open(client, &options, &stream) != 0)
+    /* Proposals point into the requests, so the buffer must not grow later. */
+    if (buffer_claim(&lines.requests, LINES_REQUESTS_BYTES) == NULL ||
+        lockstep_stream_open(client, &options, &stream) != 0)
         rc = cli_fail(cli, EXIT_FAILED, "propose", "", "out of memory");
     else
         rc = lines_loop(&lines, stream);
     lockstep_stream_close(stream);
     show_progress_end(&lines.shown_ns);
+    if (lines.input_code != EXIT_OK && rc != EXIT_UNKNOWN) rc = lines.input_code;
 
     if (!cli->json || rc != EXIT_OK) {
         fprintf(stderr, "%s of %s lines applied", show_count(lines.applied), show_count(lines.sent));
@@ -445,29 +429,51 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
     }
 
     buffer_close(&lines.requests);
-    buffer_close(&lines.input);
+    text_reader_close(&lines.reader);
     return rc;
+}
+
+/* --- the command --- */
+
+static int propose_check_flags(const struct cli *cli, const char *key)
+{
+    const bool is_whole = cli->values[WHOLE] != NULL;
+
+    for (int flag = WHOLE; flag <= BINARY && !input_is_named(cli); flag++)
+        if (cli->values[flag] != NULL) return input_fail_unnamed(cli, flag);
+    if (is_whole && cli->values[LINES] != NULL)
+        return cli_fail(cli, EXIT_USAGE, "--lines", "omit one of them", "conflicts with --whole");
+    if (key != NULL && input_is_named(cli) && !is_whole)
+        return cli_fail(cli, EXIT_USAGE, "--idempotency-key", "give the command as an argument, or add --whole",
+                        "a key belongs to one command");
+    return EXIT_OK;
+}
+
+static int propose_input(const struct cli *cli, struct lockstep_client *client, const char *key)
+{
+    if (cli->values[WHOLE] != NULL) return propose_one(cli, client, key);
+    if (cli->values[LINES] != NULL) return propose_lines(cli, client);
+
+    /* A line of an SQL script can be valid alone and mean something else, such as a DELETE without its WHERE. */
+    struct lockstep_result result;
+    struct lockstep_status status;
+    if (lockstep_status_wait(client, 0, &result, &status) != 0) return cli_fail_result(cli, "propose", &result);
+    return strcmp(status.machine, "sql") == 0 ? propose_one(cli, client, key) : propose_lines(cli, client);
 }
 
 static int propose_run(struct cli *cli)
 {
     const char *key = NULL;
-    bool reads_lines = cli->word_count == 1 && strcmp(cli->words[0], "-") == 0;
     int rc = cli_key(cli, KEY, &key);
+    if (rc == EXIT_OK) rc = propose_check_flags(cli, key);
     if (rc != EXIT_OK) return rc;
-    if (key != NULL && reads_lines)
-        return cli_fail(cli, EXIT_USAGE, "--idempotency-key", "give the command as an argument",
-                        "a key belongs to one command");
 
     struct lockstep_client *client;
     cli->no_session = cli->values[NO_SESSION] != NULL;
     rc = cli_connect(cli, &client);
     if (rc != EXIT_OK) return rc;
 
-    if (reads_lines)
-        rc = propose_lines(cli, client);
-    else
-        rc = propose_words(cli, client, key);
+    rc = input_is_named(cli) ? propose_input(cli, client, key) : propose_one(cli, client, key);
     lockstep_client_close(client);
     return rc;
 }
@@ -490,9 +496,13 @@ const struct command command_propose = {
                "The lines are applied in order; with shards, in order per partition key. Sending stops at the first "
                "line that could not be applied, and the error reports its number. A line that the state machine "
                "rejects, or that crashes the state machine and is skipped, does not stop the following lines. "
-               "But sending then stops before SQL that begins with DELETE FROM, UPDATE, DROP TABLE or ALTER TABLE. A "
-               "DELETE, an UPDATE or an INSERT from a table needs a semicolon, as its WHERE could be on the next line. "
                "If you redirect the replies to a file, the terminal shows the progress.\n"
+               "With --whole, all of standard input is one command. That is the default for the state machine 'sql', "
+               "so that a script is one transaction. To load more rows than fit in a command, write one statement "
+               "on each line, and pass --lines.\n"
+               "The input is UTF-8, with or without a byte order mark, and with LF or CRLF. Blank lines are skipped. "
+               "Sending stops before a line that is not text, or that is longer than 2 MiB. With --binary, every "
+               "line is sent unchanged, and with --binary --whole every byte.\n"
                "For entities, use 'lockstep ask', or pass the command as a single argument. A single command waits "
                "for a deferred reply. A line from standard input does not wait: it prints 'pending:' and a query "
                "that fetches the reply.\n"

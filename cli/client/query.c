@@ -3,11 +3,12 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cli/client/input.h"
 #include "cli/common/cli.h"
 #include "cli/common/entity_text.h"
 #include "clients/c/call.h"
 
-enum { CONSISTENCY, MAX_STALENESS, LOCAL, MIN_INDEX, CLUSTER_ID };
+enum { CONSISTENCY, MAX_STALENESS, LOCAL, MIN_INDEX, CLUSTER_ID, BINARY };
 static const struct cli_flag flags[] = {
     [CONSISTENCY] = {"consistency", "HOW",
                      "linearizable (the default: the leader answers), follower (also linearizable, but the first "
@@ -19,6 +20,7 @@ static const struct cli_flag flags[] = {
                    "wait until the node has applied this log index, to read your own writes; requires --cluster-id"},
     [CLUSTER_ID] = {"cluster-id", "ID",
                     "the cluster_id that -o json printed with that index; the query is rejected if the id has changed"},
+    [BINARY] = {"binary", NULL, "with -, send the bytes of standard input unchanged"},
     {NULL, NULL, NULL},
 };
 
@@ -50,20 +52,6 @@ static void query_ended(void *context, const struct lockstep_result *answer)
     } else if (cli->terminal) { /* an empty list has no line */
         fputs("the reply is empty\n", stderr);
     }
-}
-
-/* Read standard input, without a newline at its end. Stops when the query is too long for a message. */
-static void query_read_stdin(struct buffer *to)
-{
-    char chunk[65536];
-    while (buffer_count(to) <= 2 * LOCKSTEP_MESSAGE_BYTES_MAX) {
-        size_t bytes = fread(chunk, 1, sizeof chunk, stdin);
-        if (bytes == 0) break;
-        if (!buffer_append(to, chunk, bytes)) return;
-    }
-
-    if (buffer_count(to) > 0 && buffer_bytes(to)[buffer_count(to) - 1] == '\n')
-        buffer_truncate(to, buffer_count(to) - 1);
 }
 
 /* Set the query's consistency level from the flags. A flag that would have no effect is an error, so that the user
@@ -125,18 +113,15 @@ static int query_run(struct cli *cli)
                         "add --cluster-id with the cluster_id that -o json printed with that index",
                         "a restored or recovered cluster reuses indexes for other commands");
     if (rc != EXIT_OK) return rc;
+    if (cli->values[BINARY] != NULL && !input_is_named(cli)) return input_fail_unnamed(cli, BINARY);
 
     struct lockstep_client *client = NULL;
     struct buffer text, request;
-    buffer_open(&text, SIZE_MAX / 4);
     buffer_open(&request, SIZE_MAX / 4);
-    if (cli->word_count == 1 && strcmp(cli->words[0], "-") == 0)
-        query_read_stdin(&text);
-    else
-        cli_join_words(cli, &text);
+    rc = input_read_request(cli, cli->values[BINARY] != NULL, "", &text);
 
     struct slice bytes = slice_of_buffer(&text);
-    rc = text.incomplete ? cli_fail(cli, EXIT_FAILED, "query", "", "out of memory") : cli_connect(cli, &client);
+    if (rc == EXIT_OK) rc = cli_connect(cli, &client);
     if (rc == EXIT_OK && entity_text_is_for(client, bytes)) {
         query.kind = run.kind = entity_text_translate("query", bytes, NOTATION_QUERY, &request);
         bytes = slice_of_buffer(&request);
@@ -167,7 +152,8 @@ const struct command command_query = {
                "that was acknowledged before the query started. With the kv state machine (see 'lockstep help kv'):\n"
                "  lockstep query get colour\n"
                "  lockstep query --consistency bounded-stale --max-staleness 500ms get colour\n"
-               "The arguments are joined as for 'lockstep propose'. Pass - to read the query from standard input.\n"
+               "The arguments are joined as for 'lockstep propose'. Pass - to read one query from all of standard "
+               "input, as UTF-8 text with LF or CRLF. The line ends and blank lines around it are dropped.\n"
                "Exit status: 5 if the state machine rejects the query.\n",
     .talks = true,
     .flags = flags,

@@ -11,6 +11,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "cli/common/output.h"
 #include "clients/c/call.h"
 
@@ -64,7 +65,7 @@ void *admin_unpack(enum rpc rpc, const struct lockstep_result *result)
 void admin_failure_set(struct admin_failure *failure, int error, const char *text)
 {
     failure->error = error;
-    snprintf(failure->text, sizeof failure->text, "%s", text != NULL ? text : lockstep_error_text(error));
+    text_format(failure->text, sizeof failure->text, "%s", text != NULL ? text : lockstep_error_text(error));
     admin_text_clean(failure->text);
 }
 

@@ -45,7 +45,7 @@ int cli_fail(const struct cli *cli, int code, const char *what, const char *advi
     char text[4096];
     va_list arguments;
     va_start(arguments, why);
-    vsnprintf(text, sizeof text, why, arguments);
+    text_vformat(text, sizeof text, why, arguments);
     va_end(arguments);
     return error_print(cli, code, explain_exit_name(code), what, advice, text);
 }
@@ -115,14 +115,13 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
     if (code == EXIT_UNKNOWN) advice = "it may have been applied: check before you send it again";
 
     /* The command was applied, and only its reply is pending. The result holds the query for that reply, so offer it
-     * as a shell command. Percent-encoding keeps a quote in the entity's key from ending the shell's quoting. */
+     * as a shell command. */
     char query[1024];
     if (result->code == LOCKSTEP_PENDING) {
-        strcpy(query, "do not send it again; keep waiting with: lockstep query '");
-        for (size_t i = 0; i < result->reply_bytes; i++)
-            text_append(query, sizeof query, result->reply[i] == '\'' || result->reply[i] < ' ' ? "%%%02X" : "%c",
-                        result->reply[i]);
-        text_append(query, sizeof query, "'");
+        char pending[sizeof query];
+        text_format(pending, sizeof pending, "%.*s", (int)result->reply_bytes, (const char *)result->reply);
+        text_format(query, sizeof query, "do not send it again; keep waiting with: lockstep query %s",
+                    text_shell_word(pending).text);
         advice = query;
     }
 
@@ -143,7 +142,7 @@ int cli_key(const struct cli *cli, int flag, const char **ret)
 }
 
 /* Return the flag's name with its dashes, in a buffer that is valid until the next call. */
-static const char *cli_flag_name(const struct cli *cli, int flag)
+const char *cli_flag_name(const struct cli *cli, int flag)
 {
     static char name[64];
     snprintf(name, sizeof name, "--%s", cli->command->flags[flag].name);

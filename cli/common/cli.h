@@ -42,7 +42,7 @@ struct cli_override {
 
 struct cli {
     const struct command *command;
-    const char *program;               /* argv[0], for lines that the user may copy */
+    const char *program;               /* argv[0], quoted for lines that the user may copy */
     bool json;                         /* -o json */
     bool terminal;                     /* standard output is a terminal */
     const char *to;                    /* NULL = not given */
@@ -184,6 +184,9 @@ int cli_fail_code(const char *what, const struct lockstep_result *result);
 const char *cli_error_name(int error);
 
 /* --- arguments --- */
+
+/* "--NAME", for an error. Valid until the next call. */
+const char *cli_flag_name(const struct cli *cli, int flag);
 
 /* Read the value of a flag as a number, size or duration. *ret stays unchanged if the flag was not given.
  * Returns EXIT_OK, or EXIT_USAGE after printing the error. */

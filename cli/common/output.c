@@ -113,7 +113,7 @@ void table_cell(struct table *table, const char *format, ...)
     char *cell = table->cells[table->rows - 1][column];
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(cell, TABLE_CELL_BYTES_MAX, format, arguments);
+    text_vformat(cell, TABLE_CELL_BYTES_MAX, format, arguments);
     va_end(arguments);
 
     /* An empty cell would be filled by the next value, and look like a mistake. */
@@ -355,8 +355,12 @@ void show_word(FILE *to, const uint8_t *bytes, size_t count)
 
 bool shown_word_read(const char *text, char *to, size_t capacity, struct slice *ret)
 {
+    const bool is_quoted = text[0] == '"' && text[1] != 0 && text[strlen(text) - 1] == '"';
+    if (is_quoted) text++;
+
     for (*ret = (struct slice){to, 0}; *text != 0;) {
         uint8_t byte = (uint8_t)*text++;
+        if (is_quoted && *text == 0) break;
         if (ret->size == capacity) return false;
         if (byte == '\\' && *text == 'x') {
             if (!text_parse_hex(text + 1, 2, &byte)) return false;
@@ -371,6 +375,12 @@ bool shown_word_read(const char *text, char *to, size_t capacity, struct slice *
         to[ret->size++] = (char)byte;
     }
     return true;
+}
+
+struct slice shown_address_read(const char *text, char *to, size_t capacity)
+{
+    struct slice address;
+    return text[0] == '"' && shown_word_read(text, to, capacity, &address) ? address : slice_of(text);
 }
 
 void show_progress(uint64_t *shown_ns, const char *what, uint64_t done, uint64_t total, const char *amount)

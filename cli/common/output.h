@@ -83,9 +83,11 @@ void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count);
  * invalid UTF-8, is quoted, with the escapes \" \\ \n \t and \xHH. */
 void show_word(FILE *to, const uint8_t *bytes, size_t count);
 
-/* Undo the escapes of show_word(), in a text without the quotes. false = an escape is wrong, or the word is too
+/* Undo the escapes of show_word(), in a text with or without the quotes. false = an escape is wrong, or the word is too
  * long. */
 bool shown_word_read(const char *text, char *to, size_t capacity, struct slice *ret);
+/* The same for an entity's address, which has escapes only if it is in quotes. Any other text is returned as it is. */
+struct slice shown_address_read(const char *text, char *to, size_t capacity);
 #define KEY_ADVICE "give up to 4096 bytes; the escapes are \\xHH, \\n, \\t, \\\" and \\\\"
 
 /* Draw a progress bar on standard error, at most ten times per second. *shown_ns holds the time of the last drawing,

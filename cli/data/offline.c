@@ -205,7 +205,7 @@ static void offline_write_start(char *line, size_t capacity, const char *config,
     else if (directory != NULL)
         snprintf(line, capacity, "start the container or the service of %s", node);
     else
-        snprintf(line, capacity, "lockstep serve --config %s --node %s", config, node);
+        text_format(line, capacity, "lockstep serve --config %s --node %s", text_shell_word(config).text, node);
 }
 
 void offline_print_restored(const struct cli *cli, const struct server_options *server, const char *config,

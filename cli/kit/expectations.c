@@ -239,7 +239,7 @@ int expectations_check(struct expectations *all, const struct cli *cli, const st
                        const char *line, unsigned line_number)
 {
     char where[32], why[WHY_BYTES] = "";
-    const char *expected = line + 1 + strspn(line + 1, " ");
+    const char *expected = line + 1 + strspn(line + 1, LINE_BLANKS);
     snprintf(where, sizeof where, "line %u", line_number);
     if (all->output == NULL || expected[0] == 0)
         return cli_fail(cli, EXIT_USAGE, where, "after a command or a query, write = and a line of its output",

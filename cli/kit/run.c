@@ -10,6 +10,7 @@
 #include "cli/kit/run.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -312,14 +313,16 @@ int prompt_run_line(struct prompt *prompt, const char *line, unsigned number)
     return EXIT_FAILED;
 }
 
-int prompt_loop(struct prompt *prompt, FILE *input)
+int prompt_loop(struct prompt *prompt, int input_fd)
 {
     const struct cli *cli = prompt->cli;
     const struct machine_under_test *machine = prompt->runner.machine;
     const struct child_process *child = &prompt->runner.child;
-    bool is_typed = isatty(fileno(input)) == 1;
-    char *scratch = NULL;
+    bool is_typed = isatty(input_fd) == 1;
     int rc = EXIT_OK;
+
+    struct text_reader reader;
+    text_reader_open(&reader, input_fd, false);
 
     if (child->pid != 0 && is_typed) {
         const char *model_help = machine->info.type_count > 0 ? LINES_HELP_ENTITIES : "";
@@ -333,7 +336,7 @@ int prompt_loop(struct prompt *prompt, FILE *input)
     for (unsigned number = 1; child->pid != 0 && !ferror(stdout); number++) {
         (void)fflush(stdout); /* a program that writes the lines may wait for the last answer */
         if (is_typed) fputs("> ", stderr);
-        const char *line = line_read(input, &scratch);
+        const char *line = line_read(&reader);
         if (line == NULL) break;
         if (line[0] == 0) continue;
 
@@ -342,22 +345,23 @@ int prompt_loop(struct prompt *prompt, FILE *input)
         if (rc == EXIT_OK && !is_typed) rc = line_rc; /* interactive mistakes do not set the exit code */
     }
 
-    if (ferror(input)) rc = cli_fail(cli, EXIT_USAGE, "the lines", "", "cannot be read: %s", strerror(errno));
+    if (reader.why[0] != 0) rc = cli_fail(cli, EXIT_USAGE, "the script", "", "%s", reader.why);
     if (is_typed) fputc('\n', stderr);
     if (child->pid == 0)
         rc = cli_fail(cli, EXIT_FAILED, machine->path, "", "does not start: %s", child_process_explain(child));
 
     expectations_close(&prompt->expectations, cli);
-    free(scratch);
+    text_reader_close(&reader);
     return rc;
 }
 
 static int prompt_run(struct cli *cli)
 {
     struct machine_under_test machine;
-    FILE *input = cli->word_count > 1 && strcmp(cli->words[1], "-") != 0 ? fopen(cli->words[1], "re") : stdin;
-    if (input == NULL) return cli_fail(cli, EXIT_USAGE, cli->words[1], "", "cannot be read: %s", strerror(errno));
-    if (cli->values[FLAG_GDB] != NULL && input == stdin)
+    const bool has_file = cli->word_count > 1 && strcmp(cli->words[1], "-") != 0;
+    const int input_fd = has_file ? open(cli->words[1], O_RDONLY | O_CLOEXEC) : STDIN_FILENO;
+    if (input_fd < 0) return cli_fail(cli, EXIT_USAGE, cli->words[1], "", "cannot be read: %s", strerror(errno));
+    if (cli->values[FLAG_GDB] != NULL && !has_file)
         return cli_fail(cli, EXIT_USAGE, "--gdb", "put the lines into a file, and name that file",
                         "gdb needs the terminal");
 
@@ -370,12 +374,12 @@ static int prompt_run(struct cli *cli)
     if (rc == EXIT_OK) {
         struct prompt prompt = {.cli = cli, .help = "", .run_line = prompt_run_line};
         (void)script_runner_open(&prompt.runner, &machine);
-        rc = prompt_loop(&prompt, input);
+        rc = prompt_loop(&prompt, input_fd);
         script_runner_close(&prompt.runner);
     }
 
     machine_under_test_close(&machine);
-    if (input != stdin) fclose(input);
+    if (has_file) close(input_fd);
     return rc;
 }
 

@@ -15,7 +15,7 @@ struct prompt {
 };
 
 /* Run the lines of the input with an open script runner. Returns the exit code. */
-int prompt_loop(struct prompt *prompt, FILE *input);
+int prompt_loop(struct prompt *prompt, int input_fd);
 /* Returns the exit code for the line. */
 int prompt_run_line(struct prompt *prompt, const char *line, unsigned number);
 /* Write an interaction for display to `to`, unless that is NULL, and print its JSON if that is wanted. Returns the

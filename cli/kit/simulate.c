@@ -14,6 +14,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/text.h"
 #include "cli/local/local_cluster.h"
 #include "kit/testing/calls.h"
 #include "statemachine/records/json.h"
@@ -26,7 +27,7 @@ void omissions_add(struct omissions *omissions, const char *format, ...)
     char text[sizeof omissions->texts[0]];
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(text, sizeof text, format, arguments);
+    text_vformat(text, sizeof text, format, arguments);
     va_end(arguments);
 
     for (size_t i = 0; i < omissions->count; i++)
@@ -34,9 +35,21 @@ void omissions_add(struct omissions *omissions, const char *format, ...)
     if (omissions->count < sizeof omissions->texts / sizeof text) strcpy(omissions->texts[omissions->count++], text);
 }
 
+/* Whether the simulator would read a line with this text back unchanged. */
 static bool simulator_takes_text(struct slice text)
 {
-    return memchr(text.data, 0, text.size) == NULL && memchr(text.data, '\n', text.size) == NULL;
+    if (text.size == 0 || strchr("% \t", text.data[0]) != NULL || text_mark_bytes(text.data, text.size) > 0)
+        return false;
+
+    for (size_t i = 0; i < text.size; i++)
+        if (text.data[i] == 0 || text.data[i] == '\r' || text.data[i] == '\n') return false;
+    return text_is_utf8((const uint8_t *)text.data, text.size);
+}
+
+static void simulator_format_hex(struct buffer *line, struct slice bytes)
+{
+    kit_print(line, "%%");
+    for (size_t i = 0; i < bytes.size; i++) kit_print(line, " %02x", (uint8_t)bytes.data[i]);
 }
 
 /* Write a call as kit/sim/call_lines.h describes. Each message of a stream of commands is an ordinary command. */
@@ -58,8 +71,8 @@ static void simulator_format_call(const struct machine_under_test *machine, cons
     if (call->client[0] != 0) snprintf(client, sizeof client, "@%s ", call->client);
 
     const struct slice request = interaction_request(method, call);
-    kit_print(line, "%s%s %%", client, method->path);
-    for (size_t i = 0; i < request.size; i++) kit_print(line, " %02x", (uint8_t)request.data[i]);
+    kit_print(line, "%s%s ", client, method->path);
+    simulator_format_hex(line, request);
 
     const struct slice json = call_request_to_json(machine, method, request);
     kit_print(line, " # %s%s ", client, method_short_name(method));
@@ -113,8 +126,8 @@ static void simulator_format(const struct machine_under_test *machine, const str
         simulator_format_work(interaction, line, omissions);
     } else if (!is_plain && text.size == 0) {
         omissions_add(omissions, "the queries .list, .rows and .timers");
-    } else if (text.size == 0 || !simulator_takes_text(text)) {
-        omissions_add(omissions, "requests that are empty, or have a zero byte or a newline");
+    } else if (!simulator_takes_text(text)) {
+        simulator_format_hex(line, text);
     } else {
         const bool is_operators = !is_plain && !is_query && pb_method_of(interaction->request)->permission != 0;
         kit_print(line, "%s%.*s", is_operators ? "! " : "", SLICE_WHOLE(text));

@@ -7,8 +7,10 @@
  * version, and tests the upgrade. A failing script is shrunk before being printed. After a pass, the report warns
  * about parts of the state machine that no script reached. */
 #include <errno.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <sys/random.h>
+#include <unistd.h>
 
 #include "kit/testing/calls.h"
 #include "cli/kit/check.h"
@@ -106,14 +108,19 @@ static int test_open_old(struct machine_test *test, const char *name)
 static int test_read_script(struct machine_test *test, const char *path)
 {
     const struct cli *cli = test->cli;
-    FILE *file = strcmp(path, "-") != 0 ? fopen(path, "re") : stdin;
-    if (file == NULL) return cli_fail(cli, EXIT_USAGE, path, "", "cannot be read: %s", strerror(errno));
+    const bool has_file = strcmp(path, "-") != 0;
+    const int fd = has_file ? open(path, O_RDONLY | O_CLOEXEC) : STDIN_FILENO;
+    if (fd < 0) return cli_fail(cli, EXIT_USAGE, path, "", "cannot be read: %s", strerror(errno));
 
     char why[WHY_BYTES];
-    unsigned invalid_line = script_read(&test->patterns, &test->machine, file, why);
-    if (file != stdin) fclose(file);
+    struct text_reader reader;
+    text_reader_open(&reader, fd, false);
+    const bool is_valid = script_read(&test->patterns, &test->machine, &reader, why);
+    text_reader_close(&reader);
+    if (has_file) close(fd);
 
-    if (invalid_line != 0) return cli_fail(cli, EXIT_USAGE, path, "", "line %u: %s", invalid_line, why);
+    if (!is_valid) return cli_fail(cli, EXIT_USAGE, path, "", "line %" PRIu64 ": %s", reader.line_count, why);
+    if (reader.why[0] != 0) return cli_fail(cli, EXIT_USAGE, path, "", "%s", reader.why);
     if (SCRIPT_COUNT(test->patterns) == 0)
         return cli_fail(cli, EXIT_USAGE, path, "write a command on each line", "has no commands");
     return EXIT_OK;

@@ -168,14 +168,8 @@ static void print_first_commands(const struct cli *cli, const struct local_clust
 static void print_tls_export(void)
 {
     printf("  export");
-    for (int i = 0; i < CLI_TLS_LOCAL_FILES; i++) {
-        printf(" %s='", cli_tls_flags[i].variable);
-        for (const char *at = getenv(cli_tls_flags[i].variable); *at != 0; at++) {
-            if (*at == '\'') printf("'\\'"); /* the shell reads '\'' as a quote */
-            putchar(*at);
-        }
-        putchar('\'');
-    }
+    for (int i = 0; i < CLI_TLS_LOCAL_FILES; i++)
+        printf(" %s=%s", cli_tls_flags[i].variable, text_shell_word(getenv(cli_tls_flags[i].variable)).text);
     putchar('\n');
 }
 

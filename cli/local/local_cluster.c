@@ -124,7 +124,10 @@ static void write_quoted(FILE *file, const char *text)
     fputc('"', file);
     for (; *text != 0; text++) {
         if (*text == '"' || *text == '\\') fputc('\\', file);
-        fputc(*text, file);
+        if ((unsigned char)*text < ' ' || *text == 0x7f)
+            fprintf(file, "\\u%04X", (unsigned)*text);
+        else
+            fputc(*text, file);
     }
     fputc('"', file);
 }
@@ -132,6 +135,11 @@ static void write_quoted(FILE *file, const char *text)
 static int write_config(const struct local_cluster *cluster, const struct cluster_options *options,
                         char why[CLUSTER_WHY_BYTES_MAX])
 {
+    if (!text_is_utf8((const uint8_t *)cluster->machine, strlen(cluster->machine)))
+        return CLUSTER_FAIL(LOCKSTEP_EINVAL,
+                            "machine %s: TOML cannot hold a path that is not UTF-8; rename or copy the file",
+                            cluster->machine);
+
     /* Write to a temporary name, because the next run treats an existing file as a complete configuration. */
     char path[sizeof cluster->config + 8];
     snprintf(path, sizeof path, "%s.new", cluster->config);

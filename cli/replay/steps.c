@@ -5,6 +5,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #include "base/text.h"
 #include "kit/harness/debugger.h"
@@ -182,8 +183,8 @@ static int steps_run_line(struct prompt *prompt, const char *line, unsigned numb
 {
     struct past *past = steps_past_of(prompt, offsetof(struct past, prompt));
     const log_position position = past->replay.position;
-    const struct slice verb = slice_before(slice_of(line), ' ');
-    const char *argument = line + verb.size + strspn(line + verb.size, " ");
+    const char *argument = line;
+    const struct slice verb = line_take_word(&argument);
     char where[32];
     snprintf(where, sizeof where, "line %u", number);
     fflush(stdout); /* errors come after their line */
@@ -223,7 +224,7 @@ int steps_prompt(struct past *past, log_position position)
     /* If a command crashed on the way, the replay now stands before that command, and the prompt is still useful.
      * Give up only if no state is left to inspect. */
     if (past->replay.child->pid == 0 || !past->replay.has_arrived) return code;
-    const int lines_code = prompt_loop(&past->prompt, stdin);
+    const int lines_code = prompt_loop(&past->prompt, STDIN_FILENO);
     return code != EXIT_OK ? code : lines_code;
 }
 

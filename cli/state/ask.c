@@ -56,7 +56,9 @@ int entity_ask(const struct cli *cli, enum notation_use use, const char *key)
 
     struct scan scan = scan_of(text, strlen(text), why);
     const struct slice message = scan_word(&scan);
-    const struct pb_ask_request request = {slice_of(cli->words[0]), message, scan_rest(&scan), 0};
+    char bytes[ADDRESS_BYTES];
+    const struct pb_ask_request request = {shown_address_read(cli->words[0], bytes, sizeof bytes), message,
+                                           scan_rest(&scan), 0};
 
     enum pb_kind kind = KIND_ASK_AS_OPERATOR;
     if (use == NOTATION_QUERY) kind = KIND_READ;

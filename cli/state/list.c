@@ -38,7 +38,10 @@ static void list_print_entity(const struct cli *cli, const struct pb_entity *ent
 
 static int show_entity_or_row(struct entity_client *entities, const char *address)
 {
-    const int rc = ENTITY_CALL(entities, KIND_SHOW, NULL, &(struct pb_show_request){.address = slice_of(address)});
+    char bytes[ADDRESS_BYTES];
+    const struct pb_show_request request = {.address = shown_address_read(address, bytes, sizeof bytes)};
+
+    const int rc = ENTITY_CALL(entities, KIND_SHOW, NULL, &request);
     if (entities->result.code == LOCKSTEP_NO_METHOD) return tables_show_row(entities, address);
     if (rc != EXIT_OK) return entity_fail_call(entities, "show");
 
@@ -68,6 +71,8 @@ const struct command command_show = {
     .details = "Prints the row TABLE/ID, or the entity TYPE/KEY. The read is linearizable: it reflects every command "
                "that has been acknowledged. A row needs the \"operate\" permission.\n"
                "  lockstep show order/42\n"
+               "If 'lockstep list' prints an id or an address in double quotes, copy it with them:\n"
+               "  lockstep show 'notes/\"two words\"'\n"
                "To run one of the entity's query rules, add its name and fields. The command then prints the phase "
                "and the reply.\n"
                "  lockstep show cart/ada total currency=eur\n"

@@ -219,9 +219,9 @@ int tables_show_row(struct entity_client *client, const char *address)
 {
     char bytes[ROW_ADDRESS_BYTES_MAX];
     struct pb_list_rows_request request = {0};
-    const bool is_read = shown_word_read(address, bytes, sizeof bytes, &request.id);
-    if (is_read) request.table = slice_split(&request.id, '/');
-    if (!is_read || request.id.size == 0)
+    struct slice id = slice_of(address);
+    request.table = slice_split(&id, '/');
+    if (!shown_word_read(id.data, bytes, sizeof bytes, &request.id) || request.id.size == 0)
         return cli_fail(client->cli, EXIT_USAGE, "show", "write the id as 'lockstep list TABLE' prints it",
                         "'%.60s' is not TABLE/ID", address);
 

@@ -19,7 +19,7 @@ int tables_list(struct entity_client *client);
 /* Print rows, one page at a time. A row that cannot be shown is reported, and the listing continues, but fails. */
 int tables_list_rows(struct entity_client *client, const struct row_listing *listing);
 
-/* Print the row TABLE/ID. The id may have the escapes of show_word(). */
+/* Print the row TABLE/ID. The id may have the quotes and escapes of show_word(). */
 int tables_show_row(struct entity_client *client, const char *address);
 
 #endif

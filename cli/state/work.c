@@ -210,7 +210,8 @@ static char *task_answer(struct task *task, struct pb_finish_request *ret)
         flaw = "with a zero byte";
 
     char why[WHY_BYTES];
-    char *text = flaw == NULL && !is_short ? entity_text_from_line(program->output, why) : NULL;
+    const char *line = program->output + text_mark_bytes(program->output, program->output_bytes);
+    char *text = flaw == NULL && !is_short ? entity_text_from_line(line, why) : NULL;
     if (text == NULL && task->remark[0] == 0) strcpy(task->remark, flaw != NULL ? flaw : "not NAME=VALUE");
 
     /* Keep the message form if possible, so that a dead letter can be resent once the state machine is fixed. */

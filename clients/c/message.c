@@ -4,6 +4,7 @@
 #include <assert.h>
 #include <stdio.h>
 
+#include "base/text.h"
 #include "clients/c/internal.h"
 
 int attempt_error(enum grpc_status status)
@@ -102,7 +103,7 @@ static enum lockstep_fate fate_of(const struct pb_propose_result *result)
 static const char *result_text(struct result_texts *texts, const struct pb_propose_result *result)
 {
     char text[LOCKSTEP_TEXT_BYTES_MAX];
-    snprintf(text, sizeof text, "%.*s", SLICE_WHOLE(result->error));
+    text_format(text, sizeof text, "%.*s", SLICE_WHOLE(result->error));
     for (unsigned i = 0; i < texts->count; i++)
         if (strcmp(texts->texts[i], text) == 0) return texts->texts[i];
 

@@ -28,6 +28,7 @@
 
 #include "base/assert.h"
 #include "base/clock.h"
+#include "base/text.h"
 #include "clients/c/internal.h"
 
 static call_answer_handler operation_answer;
@@ -883,7 +884,7 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
 
     if (ret->error == 0) return;
     if (result->message.size > 0)
-        snprintf(ret->text, sizeof ret->text, "%.*s", (int)result->message.size, result->message.data);
+        text_format(ret->text, sizeof ret->text, "%.*s", (int)result->message.size, result->message.data);
     else
         snprintf(ret->text, sizeof ret->text, "%s (%s)", lockstep_error_text(ret->error),
                  grpc_status_name(result->status));
@@ -1013,7 +1014,7 @@ static void attempt_failed(struct operation *operation, const struct attempt *fa
     struct retry_plan plan = attempt_plan_retry(operation, failed, from_server);
     operation->retry_after_ms = failed->retry_after_ms;
     if (from_server && (plan.again || error_is_transient(failed->error)))
-        snprintf(operation->at->cause, sizeof operation->at->cause, "%s", failed->text);
+        text_format(operation->at->cause, sizeof operation->at->cause, "%s", failed->text);
 
     if (!plan.again) {
         operation_fail(operation, plan.error, plan.may_be_applied, failed->text);
@@ -1217,7 +1218,7 @@ static void operation_call_end(void *owner, struct endpoint *from, const struct 
     const int32_t code = operation->kind != KIND_PLAIN ? result.code : 0;
     char why[LOCKSTEP_TEXT_BYTES_MAX];
     if (code != 0) {
-        snprintf(why, sizeof why, "%.*s", SLICE_WHOLE(pb_error_of(code, result_reply(&result)).message));
+        text_format(why, sizeof why, "%.*s", SLICE_WHOLE(pb_error_of(code, result_reply(&result)).message));
         result.text = why;
     }
 

@@ -20,6 +20,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "clients/c/internal.h"
 
 static call_answer_handler stream_answer;
@@ -513,7 +514,7 @@ static void stream_call_end(void *owner, struct endpoint *from, const struct grp
     }
 
     if (result->from_server) {
-        snprintf(stream->at->cause, sizeof stream->at->cause, "%s", attempt.text);
+        text_format(stream->at->cause, sizeof stream->at->cause, "%s", attempt.text);
         endpoint_redirect(stream->at, attempt.leader);
     }
 

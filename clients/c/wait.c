@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "clients/c/internal.h"
 
 struct waiter {
@@ -24,7 +25,7 @@ static void wait_result_came(void *context, const struct lockstep_result *result
 
     /* The result's pointers expire with this callback, so copy their data. */
     snprintf(client->kept.endpoint, sizeof client->kept.endpoint, "%s", result->endpoint);
-    snprintf(client->kept.text, sizeof client->kept.text, "%s", result->text);
+    text_format(client->kept.text, sizeof client->kept.text, "%s", result->text);
     waiter->result->endpoint = client->kept.endpoint;
     waiter->result->text = client->kept.text;
     waiter->result->reply = client->kept.reply;

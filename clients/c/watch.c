@@ -15,6 +15,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "clients/c/internal.h"
 
 static call_answer_handler watch_answer;
@@ -184,7 +185,7 @@ static void watch_move(struct lockstep_watch *watch, int error, const char *text
 {
     if (watch->call != NULL) grpc_client_cancel(watch->call);
     watch->call = NULL;
-    if (watch->at->state == ENDPOINT_READY) snprintf(watch->at->cause, sizeof watch->at->cause, "%s", text);
+    if (watch->at->state == ENDPOINT_READY) text_format(watch->at->cause, sizeof watch->at->cause, "%s", text);
     endpoint_redirect(watch->at, (struct slice){NULL, 0});
     watch_pause(watch, error, text);
 }

@@ -59,7 +59,7 @@ __attribute__((format(printf, 2, 3))) static void guard_report_mistake(enum guar
 
     guard.report->mistake = mistake;
     va_start(arguments, format);
-    vsnprintf(guard.report->text, sizeof guard.report->text, format, arguments);
+    text_vformat(guard.report->text, sizeof guard.report->text, format, arguments);
     va_end(arguments);
 }
 

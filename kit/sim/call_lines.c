@@ -23,10 +23,11 @@ static const struct lockstep_method *call_line_find_method(const struct lockstep
 /* Read the request and the label, which follow the path. */
 static bool call_line_read_request(struct call_line *call, const char *text)
 {
-    if (strncmp(text, " %", 2) != 0) return false;
+    text += strspn(text, " \t");
+    if (*text != '%') return false;
 
-    for (text += 2;; text += 2) {
-        text += strspn(text, " ");
+    for (text++;; text += 2) {
+        text += strspn(text, " \t");
         if (*text == 0 || *text == '#') break;
         if (!text_parse_hex(text, 2, &call->request[call->request_bytes++])) return false;
     }
@@ -38,11 +39,11 @@ static bool call_line_read_request(struct call_line *call, const char *text)
 bool call_lines_add(struct call_line **list, const struct lockstep_service *service, const char *line, bool is_query,
                     char *why, size_t why_capacity)
 {
-    const size_t client_bytes = line[0] == '@' ? strcspn(line + 1, " ") : 0;
+    const size_t client_bytes = line[0] == '@' ? strcspn(line + 1, " \t") : 0;
     const char *text = client_bytes > 0 ? line + 1 + client_bytes : line;
-    text += strspn(text, " ");
+    text += strspn(text, " \t");
 
-    const struct slice name = {text, strcspn(text, " {")};
+    const struct slice name = {text, strcspn(text, " \t{")};
     const struct lockstep_method *method = call_line_find_method(service, name);
     if (method == NULL) return true;
 

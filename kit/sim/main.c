@@ -23,6 +23,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "kit/sim/audit.h"
 #include "kit/sim/workload.h"
 #include "kit/sim/world.h"
@@ -132,6 +133,11 @@ static bool sim_runs_users_lines(void)
     return options.commands != NULL || options.queries != NULL;
 }
 
+static void sim_append_path(char *text, size_t capacity, const char *flag, const char *path)
+{
+    if (path != NULL) text_append(text, capacity, " %s %s", flag, text_shell_word(path).text);
+}
+
 /* On a fatal signal, print the last events and the seed. */
 static void sim_on_fatal_signal(int number)
 {
@@ -140,15 +146,15 @@ static void sim_on_fatal_signal(int number)
     if (!sim_runs_users_lines()) trace_tail(&run_world()->trace, STDERR_FILENO);
     witness_print_recent(run_world(), STDERR_FILENO);
 
-    int used = snprintf(text, sizeof text,
-                        "%sseed 0x%" PRIx64
-                        " failed. To replay it: lockstep-sim --machine %s%s%s%s%s%s%s%s --seed 0x%" PRIx64 " --trace\n",
-                        death_reason(number), seed_now, options.machine, options.second != NULL ? " --second " : "",
-                        options.second != NULL ? options.second : "", options.commands != NULL ? " --commands " : "",
-                        options.commands != NULL ? options.commands : "", options.queries != NULL ? " --queries " : "",
-                        options.queries != NULL ? options.queries : "", sim_mode_option(), seed_now);
+    text_format(text, sizeof text, "%sseed 0x%" PRIx64 " failed. To replay it: lockstep-sim", death_reason(number),
+                seed_now);
+    sim_append_path(text, sizeof text, "--machine", options.machine);
+    sim_append_path(text, sizeof text, "--second", options.second);
+    sim_append_path(text, sizeof text, "--commands", options.commands);
+    sim_append_path(text, sizeof text, "--queries", options.queries);
+    text_append(text, sizeof text, "%s --seed 0x%" PRIx64 " --trace\n", sim_mode_option(), seed_now);
 
-    ssize_t written = write(STDERR_FILENO, text, (size_t)used);
+    ssize_t written = write(STDERR_FILENO, text, strlen(text));
     (void)written;
     raise(number);
 }

@@ -7,13 +7,17 @@
 #include "kit/sim/workload.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #include "base/assert.h"
+#include "base/text.h"
+#include "base/text_reader.h"
 #include "lockstep/errors.h"
 #include "statemachine/records/json.h"
 #include "statemachine/records/notation.h"
@@ -172,24 +176,22 @@ static void lines_add_all(struct lines *lines, const char *const *texts)
 
 static bool lines_read(struct lines *lines, const char *path, char *why, size_t why_capacity)
 {
-    char *line = NULL;
-    size_t capacity = 0;
-    ssize_t used;
-    FILE *file = fopen(path, "r");
-    if (file == NULL) {
+    const int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0) {
         snprintf(why, why_capacity, "%s: %s", path, strerror(errno));
         return false;
     }
 
-    while ((used = getline(&line, &capacity, file)) >= 0) {
-        if (used > 0 && line[used - 1] == '\n') line[--used] = 0;
-        if (used > 0) lines_add(lines, line);
-    }
+    struct text_reader reader;
+    text_reader_open(&reader, fd, false);
+    for (const char *line; (line = text_reader_next(&reader)) != NULL;)
+        if (!text_reader_is_blank(slice_of(line))) lines_add(lines, line);
+    text_reader_close(&reader);
+    close(fd);
 
-    free(line);
-    fclose(file);
-    if (lines->count == 0) snprintf(why, why_capacity, "%s: has no lines", path);
-    return lines->count > 0;
+    if (reader.why[0] == 0 && lines->count > 0) return true;
+    snprintf(why, why_capacity, "%s: %s", path, reader.why[0] != 0 ? reader.why : "has no lines");
+    return false;
 }
 
 static bool workload_read_calls(struct workload *workload, const struct lockstep_service *service, bool is_query,
@@ -467,6 +469,19 @@ static size_t line_fill(struct workload *workload, struct random *r, const char 
     return used;
 }
 
+/* Decode a line such as "% 01 ff" into workload->text. Returns false if the line has another form. */
+static bool line_decode_hex(struct workload *workload, const char *line, size_t *ret_bytes)
+{
+    if (*line++ != '%') return false;
+
+    for (*ret_bytes = 0; *ret_bytes < sizeof workload->text; line += 2) {
+        line += strspn(line, " \t");
+        if (*line == 0) return true;
+        if (!text_parse_hex(line, 2, (uint8_t *)&workload->text[(*ret_bytes)++])) return false;
+    }
+    return false;
+}
+
 static void workload_make_call(const struct call_line *call, struct workload_operation *op)
 {
     struct buffer payload;
@@ -494,8 +509,13 @@ static void workload_make_from_lines(struct workload *workload, struct random *r
         return;
     }
 
+    if (line != NULL && line_decode_hex(workload, line, &bytes)) {
+        payload_set(op, workload->text, bytes);
+        return;
+    }
+
     if (line != NULL) {
-        op->is_of_operator = strncmp(line, "! ", 2) == 0;
+        op->is_of_operator = line[0] == '!' && (line[1] == ' ' || line[1] == '\t');
         bytes = line_fill(workload, r, op->is_of_operator ? line + 2 : line, number);
     } else {
         bytes = (size_t)random_below(r, BYTES_MAX + 1);

@@ -26,7 +26,7 @@ const char *method_short_name(const struct service_method *method)
 
 static struct slice call_line_name(const char *text)
 {
-    return (struct slice){text, strcspn(text, " {")};
+    return (struct slice){text, strcspn(text, LINE_BLANKS "{")};
 }
 
 /* A name is a suffix of the path: Deposit, Bank/Deposit or /bank.v1.Bank/Deposit. */
@@ -67,7 +67,7 @@ const struct service_method *call_line_take_method(const struct machine_under_te
             "such as %s",
             SLICE_SHOWN(name), method_short_name(service->methods));
 
-    *text += name.size + strspn(*text + name.size, " ");
+    *text += name.size + strspn(*text + name.size, LINE_BLANKS);
     return found;
 }
 

@@ -65,17 +65,50 @@ static uint64_t pattern_choose(struct buffer *recent, struct random *random, uin
     return drawn.number;
 }
 
+/* {FIRST..LAST}. The bounds of a signed range are shifted by RANGE_SHIFT, so that they compare as unsigned numbers. */
+struct pattern_range {
+    uint64_t first, last;
+    bool is_signed;
+    bool is_valid;
+};
+#define RANGE_SHIFT (UINT64_C(1) << 63)
+
+static bool pattern_read_bound(const char *text, bool is_signed, uint64_t *ret)
+{
+    char *end;
+    errno = 0;
+    *ret = is_signed ? (uint64_t)strtoll(text, &end, 10) + RANGE_SHIFT : strtoull(text, &end, 10);
+    return errno == 0 && *end == 0;
+}
+
+/* Returns the size of the range that begins the text, or 0 if there is none. */
+static int pattern_read_range(const char *text, struct pattern_range *ret)
+{
+    char first[64], last[64];
+    int bytes = 0;
+    if (*text == '{') (void)sscanf(text, "{ %63[-+0-9] .. %63[-+0-9] }%n", first, last, &bytes);
+    if (bytes == 0) return 0;
+
+    ret->is_signed = first[0] == '-' || last[0] == '-';
+    ret->is_valid = pattern_read_bound(first, ret->is_signed, &ret->first) &&
+                    pattern_read_bound(last, ret->is_signed, &ret->last) && ret->first <= ret->last;
+    return bytes;
+}
+
 /* Replace {FIRST..LAST} with a number of that range, and {id} with the line's number. */
 static struct buffer pattern_fill(const char *pattern, struct buffer *recent, struct random *random, size_t line)
 {
     struct buffer text = {0};
     for (int bytes; *pattern != 0; pattern += bytes) {
-        uint64_t first = 0, last = 0;
-        bytes = 0;
-        if (*pattern == '{') (void)sscanf(pattern, "{%" SCNu64 "..%" SCNu64 "}%n", &first, &last, &bytes);
+        struct pattern_range range;
+        bytes = pattern_read_range(pattern, &range);
 
-        if (bytes > 0 && first <= last) {
-            kit_print(&text, "%" PRIu64, pattern_choose(recent, random, first, last, line));
+        if (bytes > 0) {
+            const uint64_t number = pattern_choose(recent, random, range.first, range.last, line);
+            if (range.is_signed)
+                kit_print(&text, "%" PRId64, (int64_t)(number - RANGE_SHIFT));
+            else
+                kit_print(&text, "%" PRIu64, number);
         } else if (strncmp(pattern, "{id}", 4) == 0) {
             kit_print(&text, "%zu", line);
             bytes = 4;
@@ -91,6 +124,14 @@ static struct buffer pattern_fill(const char *pattern, struct buffer *recent, st
  * numbers. */
 static bool pattern_check(const struct machine_under_test *machine, const char *pattern, char *why)
 {
+    for (const char *at = strchr(pattern, '{'); at != NULL; at = strchr(at + 1, '{')) {
+        struct pattern_range range;
+        const int bytes = pattern_read_range(at, &range);
+        if (bytes > 0 && !range.is_valid)
+            return reason_format(why, "%.*s is not a range; write two 64-bit integers, the smaller one first", bytes,
+                                 at);
+    }
+
     struct buffer sample = {0};
     struct random random;
     random_seed(&random, 0);
@@ -99,23 +140,17 @@ static bool pattern_check(const struct machine_under_test *machine, const char *
     return is_valid;
 }
 
-unsigned script_read(struct buffer *patterns, const struct machine_under_test *machine, FILE *file, char why[WHY_BYTES])
+bool script_read(struct buffer *patterns, const struct machine_under_test *machine, struct text_reader *reader,
+                 char why[WHY_BYTES])
 {
-    char *scratch = NULL;
-    unsigned invalid_line = 0;
-
-    for (unsigned number = 1; invalid_line == 0; number++) {
-        const char *line = line_read(file, &scratch);
-        if (line == NULL) break;
+    for (const char *line; (line = line_read(reader)) != NULL;) {
         if (line[0] == 0 || line_is_expectation(line)) continue;
 
         struct buffer text = {0};
         kit_append(&text, slice_of(line));
-        if (!pattern_check(machine, script_add(patterns, text, 0), why)) invalid_line = number;
+        if (!pattern_check(machine, script_add(patterns, text, 0), why)) return false;
     }
-
-    free(scratch);
-    return invalid_line;
+    return true;
 }
 
 void script_follow(struct buffer *script, const struct buffer *patterns, struct random *random)
@@ -135,10 +170,12 @@ void script_draw(struct buffer *script, const struct machine_under_test *machine
         struct buffer text = pattern_fill(pattern, &recent, random, i + 1);
         size_t kept = random_between(random, 1, buffer_count(&text));
 
-        /* Occasionally truncate the line, but not after a space, because line_read() would drop that space. */
+        /* Occasionally truncate the line, but only where line_read() would read it back: not after a space, and not
+         * inside a character. */
         if (random_chance(random, 1, 20)) {
             const bool is_call = line_truncate_call(machine, &text, kept);
-            if (!is_call && buffer_bytes(&text)[kept - 1] > ' ') buffer_truncate(&text, kept);
+            if (!is_call) kept = text_utf8_whole_bytes(buffer_bytes(&text), kept);
+            if (!is_call && kept > 0 && buffer_bytes(&text)[kept - 1] > ' ') buffer_truncate(&text, kept);
         }
 
         script_add(script, text, random_u64(random));

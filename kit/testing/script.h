@@ -17,9 +17,9 @@ struct script_line {
 #define SCRIPT_COUNT(script) ITEM_COUNT(struct script_line, script)
 
 /* Read and check a user's file. Its lines are patterns: {1..9} stands for a number, and {id} for an unused number.
- * Returns 0, or the number of the first invalid line after writing `why`. */
-unsigned script_read(struct buffer *patterns, const struct machine_under_test *machine, FILE *file,
-                     char why[WHY_BYTES]);
+ * Returns false at the first invalid line, after writing `why`. The caller checks whether the reader has failed. */
+bool script_read(struct buffer *patterns, const struct machine_under_test *machine, struct text_reader *reader,
+                 char why[WHY_BYTES]);
 
 /* Add a line for each pattern, in their order. */
 void script_follow(struct buffer *script, const struct buffer *patterns, struct random *random);

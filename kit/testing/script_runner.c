@@ -43,30 +43,43 @@ static void line_close(struct line *line)
     buffer_close(&line->payload);
 }
 
-char *line_read(FILE *file, char **scratch)
+const char *line_read(struct text_reader *reader)
 {
-    size_t space_bytes = 0;
-    free(*scratch);
-    *scratch = NULL;
-    ssize_t bytes = getline(scratch, &space_bytes, file);
-    if (bytes < 0) return NULL;
+    char *line = text_reader_next(reader);
+    if (line == NULL) return NULL;
 
-    while (bytes > 0 && isspace((unsigned char)(*scratch)[bytes - 1])) (*scratch)[--bytes] = 0;
-    char *line = *scratch + text_mark_bytes(*scratch, (size_t)bytes);
-    line += strspn(line, " \t");
-    if (line[0] == '#') line[0] = 0;
-    return line;
+    line += strspn(line, LINE_BLANKS);
+    for (size_t bytes = strlen(line); bytes > 0 && isspace((unsigned char)line[bytes - 1]);) line[--bytes] = 0;
+    return line[0] == '#' ? "" : line;
 }
 
 bool line_is_expectation(const char *line)
 {
-    return line[0] == '=' && (line[1] == ' ' || line[1] == 0);
+    return line[0] == '=';
+}
+
+struct slice line_take_word(const char **text)
+{
+    const struct slice word = {*text, strcspn(*text, LINE_BLANKS)};
+    *text += word.size + strspn(*text + word.size, LINE_BLANKS);
+    return word;
+}
+
+/* If the text begins with this mark, skip the mark and the blanks after it. A space in the mark also matches a tab. */
+static bool line_take_mark(const char **text, const char *mark)
+{
+    const char *at = *text;
+    for (; *mark != 0; mark++, at++)
+        if (*at != *mark && !(*mark == ' ' && *at == '\t')) return false;
+
+    *text = at + strspn(at, LINE_BLANKS);
+    return true;
 }
 
 static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
 {
     for (;; text += 2) {
-        text += strspn(text, " ");
+        text += strspn(text, LINE_BLANKS);
         if (*text == 0) break;
 
         uint8_t byte;
@@ -80,7 +93,8 @@ static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
 /* Parse `.list`, `.rows` or `.timers`, which the managed runtime answers (MS8). Returns false for any other text. */
 static bool line_parse_listing(const char *text, struct line *ret)
 {
-    struct slice prefix = slice_of(text), verb = slice_split(&prefix, ' ');
+    const struct slice verb = line_take_word(&text);
+    const struct slice prefix = slice_of(text);
     if (slice_is(verb, ".rows")) {
         struct pb_list_rows_request request = {.id = prefix};
         request.table = slice_split(&request.id, '/');
@@ -100,7 +114,7 @@ static bool line_parse_listing(const char *text, struct line *ret)
 /* Whether the line of a managed state machine is in the notation, like every line of entities. */
 static bool line_is_for_runtime(const struct line *line, const char *text)
 {
-    const struct slice verb = slice_before(slice_of(text), ' ');
+    const struct slice verb = line_take_word(&text);
     return line->kind == LINE_OPERATOR ||
            (line->kind == LINE_QUERY && (slice_is(verb, ".usage") || slice_is(verb, ".jobs") ||
                                          slice_is(verb, ".queues") || slice_is(verb, ".dead-letters")));
@@ -109,12 +123,10 @@ static bool line_is_for_runtime(const struct line *line, const char *text)
 /* The notation becomes the queue's name, and the payload becomes the worker's answer or the reason of the failure. */
 static bool line_parse_worker(const char *text, struct line *ret, char *why)
 {
-    const size_t queue_bytes = strcspn(text, " ");
-    const char *rest = text + queue_bytes + strspn(text + queue_bytes, " ");
-    kit_append(&ret->notation, (struct slice){text, queue_bytes});
+    kit_append(&ret->notation, line_take_word(&text));
 
-    if (rest[0] == '%') return line_parse_hex(rest + 1, &ret->payload, why);
-    kit_append(&ret->payload, slice_of(rest));
+    if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
+    kit_append(&ret->payload, slice_of(text));
     return true;
 }
 
@@ -154,19 +166,15 @@ static bool line_translate(struct line *ret, char *why)
 static bool line_parse(const struct machine_under_test *machine, const char *text, struct line *ret, char *why)
 {
     *ret = (struct line){0};
-    if (text_is_utf16(text, strlen(text))) return reason_format(why, TEXT_UTF16_ERROR);
 
     if (text[0] == '@') {
-        size_t bytes = strcspn(++text, " ");
-        if (bytes < sizeof ret->client) memcpy(ret->client, text, bytes);
+        const struct slice word = line_take_word(&text);
+        if (word.size <= sizeof ret->client) memcpy(ret->client, word.data + 1, word.size - 1);
         if (!text_is_name(ret->client))
             return reason_format(why, "after @, write the name of a client; " TEXT_NAME_FORM);
-        text += bytes + strspn(text + bytes, " ");
     }
 
-    while (strncmp(text, line_marks[ret->kind], strlen(line_marks[ret->kind])) != 0) ret->kind++;
-    text += strlen(line_marks[ret->kind]);
-    text += strspn(text, " ");
+    while (!line_take_mark(&text, line_marks[ret->kind])) ret->kind++;
     if (ret->kind == LINE_JUMP || ret->kind == LINE_WAIT)
         return text_parse_duration(text, &ret->duration_ns) || reason_format(why, "after +, write " TEXT_DURATION_FORM);
 
@@ -174,10 +182,7 @@ static bool line_parse(const struct machine_under_test *machine, const char *tex
     const bool is_managed = machine->info.is_managed;
     const bool is_for_runtime = is_managed && line_is_for_runtime(ret, text);
     if (is_managed && ret->kind == LINE_QUERY && line_parse_listing(text, ret)) return true;
-    if (is_managed && ret->kind == LINE_COMMAND && strncmp(text, ".fail ", strlen(".fail ")) == 0) {
-        ret->kind = LINE_FAIL;
-        text += strlen(".fail ");
-    }
+    if (is_managed && ret->kind == LINE_COMMAND && line_take_mark(&text, ".fail ")) ret->kind = LINE_FAIL;
     if (is_managed && (ret->kind == LINE_WORK || ret->kind == LINE_FAIL)) return line_parse_worker(text, ret, why);
 
     if ((ret->kind == LINE_QUERY || ret->kind == LINE_COMMAND) && !is_for_runtime && call_line_is_meant(machine, text))
@@ -220,13 +225,13 @@ static struct interaction line_interaction(const struct line *line, int32_t kind
 bool line_read_query(const struct machine_under_test *machine, const char *text, struct interaction *ret,
                      char why[WHY_BYTES])
 {
-    const int client_bytes = text[0] == '@' ? (int)strcspn(text, " ") : 0;
+    const int client_bytes = text[0] == '@' ? (int)strcspn(text, LINE_BLANKS) : 0;
     struct buffer marked = {0};
     struct line line;
 
     /* Insert the question mark after the optional @NAME, so that the ordinary parser applies. */
     kit_print(&marked, "%.*s%s? %s", client_bytes, text, client_bytes > 0 ? " " : "",
-              text + client_bytes + strspn(text + client_bytes, " ?"));
+              text + client_bytes + strspn(text + client_bytes, LINE_BLANKS "?"));
     kit_append(&marked, (struct slice){"", 1});
 
     const bool is_valid = line_parse(machine, slice_of_buffer(&marked).data, &line, why);

@@ -6,7 +6,10 @@
 #ifndef LOCKSTEP_KIT_TESTING_SCRIPT_RUNNER_H
 #define LOCKSTEP_KIT_TESTING_SCRIPT_RUNNER_H
 
+#include "base/text_reader.h"
 #include "kit/harness/child_process.h"
+
+#define LINE_BLANKS " \t"
 
 #define LINES_HELP_COMMON                                                                                              \
     "  COMMAND            as with 'lockstep propose'\n"                                                                \
@@ -94,9 +97,12 @@ void script_runner_close(struct script_runner *runner);
 /* Whether messages of entities wait for a tick that is due. */
 bool script_runner_has_waiting(struct script_runner *runner);
 
-/* Read a line into *scratch, which the caller frees. Returns the line without the blanks around it, "" for a comment,
- * and NULL at the end of the file. */
-char *line_read(FILE *file, char **scratch);
+/* Returns the next line without the blanks around it, "" for a comment, and NULL at the end or after a failure of the
+ * reader. */
+const char *line_read(struct text_reader *reader);
+
+/* Take the text before the first blank, and skip the blanks after it. */
+struct slice line_take_word(const char **text);
 
 /* Whether the line is `= TEXT`. Only expectations.h takes such a line. */
 bool line_is_expectation(const char *line);

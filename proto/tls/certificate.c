@@ -26,7 +26,7 @@ int tls_explain(char *why, int error, const char *format, ...)
 {
     va_list arguments;
     va_start(arguments, format);
-    (void)vsnprintf(why, TLS_WHY_BYTES_MAX, format, arguments);
+    text_vformat(why, TLS_WHY_BYTES_MAX, format, arguments);
     va_end(arguments);
 
     /* OpenSSL keeps a per-thread queue of errors. Clear the queue, so that a later failure is not attributed to this
@@ -235,7 +235,7 @@ FILE *pem_open(const char *path, bool is_secret, char *why)
         tls_explain(why, 0, "%s is not a regular file of at most 1 MiB; name a PEM file", path);
     else if (is_secret && (about.st_mode & (S_IROTH | S_IWOTH)) != 0 && !volume_is_secret(path))
         tls_explain(why, 0, "the key %s is open to other users; give its volume the mode 0440, or run: chmod 600 %s",
-                    path, path);
+                    path, text_shell_word(path).text);
     else if (pread(fd, start, sizeof start, 0) == sizeof start && text_is_utf16(start, sizeof start))
         tls_explain(why, 0, "%s: " TEXT_UTF16_ERROR, path);
     else {

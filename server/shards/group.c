@@ -38,7 +38,7 @@ int group_fail(struct group *group, int error, const char *format, ...)
 {
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(group->why, sizeof group->why, format, arguments);
+    text_vformat(group->why, sizeof group->why, format, arguments);
     va_end(arguments);
     return error;
 }

@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "statemachine/runner/internal.h"
 
 _Thread_local const struct runner *runner_in_query;
@@ -38,7 +39,7 @@ void runner_log(struct runner *runner, const char *format, ...)
     va_list arguments;
 
     va_start(arguments, format);
-    vsnprintf(line, sizeof line, format, arguments);
+    text_vformat(line, sizeof line, format, arguments);
     va_end(arguments);
 
     machine_log(runner, line);

@@ -27,7 +27,8 @@ struct counting_call {
 static void counting_fail(struct runner *runner, struct slice why)
 {
     struct row_counts *counts = runner->channel.row_counts;
-    snprintf(counts->failure, sizeof counts->failure, "%.*s", SLICE_WHOLE(why.size > 0 ? why : slice_of("no reason")));
+    text_format(counts->failure, sizeof counts->failure, "%.*s",
+                SLICE_WHOLE(why.size > 0 ? why : slice_of("no reason")));
 }
 
 static void counting_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,

@@ -35,6 +35,7 @@
 
 #include <xxhash.h>
 
+#include "base/text.h"
 #include "statemachine/runner/answers.h"
 
 static_assert((int)LOCKSTEP_TICK == COMMAND_TICK && (int)LOCKSTEP_TICK_AFTER_SKIP == COMMAND_TICK_AFTER_SKIP,
@@ -381,7 +382,7 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
     /* Any other outcome is a fault that the state machine reports deliberately, with the reason as the reply. */
     if (outcome != LOCKSTEP_OK && outcome != LOCKSTEP_REJECT) {
         char why[128];
-        snprintf(why, sizeof why, "%.*s", (int)bytes_count, bytes_count > 0 ? (const char *)bytes : "");
+        text_format(why, sizeof why, "%.*s", (int)bytes_count, bytes_count > 0 ? (const char *)bytes : "");
         runner_stop(runner, outcome == LOCKSTEP_POISON ? CAUSE_POISON : CAUSE_FATAL, code, why);
         return;
     }

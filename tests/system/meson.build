@@ -128,6 +128,7 @@ system_tests = {
   'service': ['service'],
   'service_guide': ['guide', 'Service'],
   'service_stubs': ['stubs'],
+  'saved_text': ['saved_text'],
   'sessions': ['sessions'],
   'shared_memory': ['shared_memory'],
   'shell': ['shell'],

@@ -84,7 +84,14 @@ class Commands(KitCase):
         self.file("windows.txt").write_bytes(lines.replace("\n", "\r\n").encode("utf-8-sig"))
         self.assertEqual(self.machine("run kv windows.txt"), self.machine("run kv", 0, lines))
         self.file("windows.txt").write_bytes(lines.encode("utf-16"))
-        self.assertIn("the text is in UTF-16", self.machine("test kv windows.txt", 2))
+        self.assertIn("line 1 is in UTF-16", self.machine("test kv windows.txt", 2))
+
+    def test_a_range_may_be_negative_but_not_reversed_or_too_large(self):
+        self.build("machine")
+        failure = self.run_machine_test("machine.so -", 1, "positive", lines="add {-9..-1}\n")["failure"]
+        self.assertRegex(failure["lines"][0], r"^add -[1-9]$")
+        for wrong in "{9..1}", "{1..18446744073709551616}", "{-1..9223372036854775808}":
+            self.assertIn(f"line 2: {wrong} is not a range", self.machine("test kv -", 2, f"\nput a {wrong}"))
 
     def test_run_shows_the_map_and_the_mistakes_of_a_managed_machine(self):
         self.build("managed")

@@ -26,13 +26,8 @@ enum { LOCK_TIMEOUT_MS = 5000, ADVICE_BYTES = 2 * PATH_MAX, REASON_BYTES = 400 }
 /* Reject the file, with a command as advice: `before`, the path for a shell, and `after`. */
 static int sql_source_advise(const struct sql_source *source, const char *why, const char *before, const char *after)
 {
-    char advice[ADVICE_BYTES] = "";
-
-    text_append(advice, sizeof advice, "%s '", before);
-    for (const char *at = source->path; *at != 0; at++)
-        text_append(advice, sizeof advice, *at == '\'' ? "'\\''" : "%c", *at);
-    text_append(advice, sizeof advice, "'%s", after);
-
+    char advice[ADVICE_BYTES];
+    text_format(advice, sizeof advice, "%s %s%s", before, text_shell_word(source->path).text, after);
     return cli_fail(source->cli, EXIT_USAGE, source->path, advice, "%s", why);
 }
 

@@ -278,7 +278,7 @@ void call_fail_forwarded(struct call *call, const struct lockstep_result *result
         status = error_status(call->connection->api, error);
 
     char text[API_ERROR_TEXT_BYTES_MAX];
-    snprintf(text, sizeof text, "%s%s", is_final ? "" : "the shard of this request does not answer: ", result->text);
+    text_format(text, sizeof text, "%s%s", is_final ? "" : "the shard of this request does not answer: ", result->text);
     call_finish_with(call, status, text, pairs, count);
 }
 

@@ -193,7 +193,7 @@ static void entity_watch_upstream_ended(void *context, const struct lockstep_res
     struct entity_watch *watch = call->entity_watch;
     watch->failure =
         (struct lockstep_result){.error = result->error, .fate = LOCKSTEP_NOT_APPENDED, .text = watch->failure_text};
-    snprintf(watch->failure_text, sizeof watch->failure_text, "%s", result->text);
+    text_format(watch->failure_text, sizeof watch->failure_text, "%s", result->text);
 
     /* The entity may have moved off the unresponsive shard, so look again. Otherwise Show fails, and ends the call. */
     const bool is_silent = result->error != LOCKSTEP_EFULL && !forward_error_is_final(result->error, true);

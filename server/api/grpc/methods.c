@@ -127,7 +127,7 @@ static void call_finish_with_error(struct call *call, enum grpc_status status, s
     const bool is_refusal = error.code < LOCKSTEP_PENDING || error.code > LOCKSTEP_ENDED;
 
     const bool needs_new_key = is_repeated && is_refusal && !call->key_is_brief;
-    snprintf(text, sizeof text, "%s%.*s", needs_new_key ? CALL_REPEATED_REFUSAL : "", SLICE_WHOLE(error.message));
+    text_format(text, sizeof text, "%s%.*s", needs_new_key ? CALL_REPEATED_REFUSAL : "", SLICE_WHOLE(error.message));
 
     /* Trailers must be small, so omit the fields of unbounded size. */
     error.message = error.moved.request = slice_of("");

@@ -164,8 +164,9 @@ static void service_call_refuse(struct call *call, int32_t returned, struct lock
     else if ((int32_t)status != code)
         snprintf(number, sizeof number, "code %" PRId32 ": ", code);
 
-    snprintf(text, sizeof text, "%s%s%.*s", is_repeated ? CALL_REPEATED_REFUSAL : "", number,
-             (int)MIN(why.count, sizeof text / 4 * 3), why.count > 0 ? (const char *)why.at : "");
+    text_format(text, sizeof text, "%s%s%.*s", is_repeated ? CALL_REPEATED_REFUSAL : "", number,
+                (int)text_utf8_truncate(why.at, why.count, GRPC_STATUS_MESSAGE_BYTES_MAX),
+                why.count > 0 ? (const char *)why.at : "");
 
     char own_code[8];
     snprintf(own_code, sizeof own_code, "%" PRIu16, rejection.code);

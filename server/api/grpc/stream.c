@@ -17,6 +17,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "base/text.h"
 #include "lockstep/machine.h"
 #include "server/api/grpc/handlers.h"
 
@@ -83,7 +84,7 @@ static bool batch_add_result(struct batch *batch, struct pb_propose_result *resu
         "applied, but the reply is left out because the response would exceed 4 MiB: send fewer commands per message";
     const struct pb_propose_stream_response item = {PB_ITEMS(result, 1)};
 
-    result->error.size = MIN(result->error.size, REFUSED_TEXT_BYTES);
+    result->error.size = text_utf8_truncate(result->error.data, result->error.size, REFUSED_TEXT_BYTES);
     size_t needed = batch->results_bytes + pb_bytes(&item);
     lk_assert(batch->results_left > 0);
     batch->results_left--;

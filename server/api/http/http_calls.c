@@ -50,7 +50,7 @@ static void http_call_finish(struct connection *connection, enum grpc_status sta
     connection->running_call = NULL;
     http_call->status = status;
     http_call->http_status = grpc_status_to_http(status);
-    snprintf(http_call->message, sizeof http_call->message, "%s", message);
+    text_format(http_call->message, sizeof http_call->message, "%s", message);
 
     /* gRPC's trailers become HTTP headers. Sanitizing the values prevents header injection. */
     for (size_t i = 0; i < pair_count; i++) {
@@ -211,8 +211,8 @@ static void http_call_request_transcoded(struct http_call *http_call, const stru
     if (job->error == 0) {
         call_take_request(call, buffer_bytes(output), buffer_count(output));
     } else if (job->error == LOCKSTEP_EINVAL) {
-        snprintf(text, sizeof text, "the body is not a valid %.*s: %s", (int)job->method.request_type.size,
-                 (const char *)job->method.request_type.data, job->why);
+        text_format(text, sizeof text, "the body is not a valid %.*s: %s", (int)job->method.request_type.size,
+                    (const char *)job->method.request_type.data, job->why);
         http_call_fail(http_call, GRPC_INVALID_ARGUMENT, text, true);
     } else {
         snprintf(text, sizeof text, "this node cannot serve JSON: %s", job->why);

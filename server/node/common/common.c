@@ -13,7 +13,7 @@ void common_log(struct common *common, enum node_log_level level, const char *fo
     char text[1024];
     va_list args;
     va_start(args, format);
-    vsnprintf(text, sizeof text, format, args);
+    text_vformat(text, sizeof text, format, args);
     va_end(args);
 
     common->env.log(common->env.context, level, "node", text);
@@ -25,7 +25,7 @@ void common_fail(struct common *common, int error, const char *format, ...)
 
     va_list args;
     va_start(args, format);
-    vsnprintf(common->failed_why, sizeof common->failed_why, format, args);
+    text_vformat(common->failed_why, sizeof common->failed_why, format, args);
     va_end(args);
     common->failed = error;
 }
@@ -61,7 +61,7 @@ void node_warn_advising(struct node_status *ret, enum problem_code code, const c
     char fact[NODE_WARNING_BYTES];
     va_list args;
     va_start(args, format);
-    vsnprintf(fact, sizeof fact, format, args);
+    text_vformat(fact, sizeof fact, format, args);
     va_end(args);
 
     struct problem_text text = problem_fact("%s", fact);

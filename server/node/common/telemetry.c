@@ -40,7 +40,7 @@ void node_event_log_add(struct common *common, enum problem_level level, const c
 
     va_list args;
     va_start(args, format);
-    vsnprintf(event->text, sizeof event->text, format, args);
+    text_vformat(event->text, sizeof event->text, format, args);
     va_end(args);
 
     if (node_redact_machine_text(event->text, sizeof event->text)) text_append(event->text, sizeof event->text, ".");

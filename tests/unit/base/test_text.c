@@ -72,7 +72,8 @@ static bool input_read_all(struct slice content, bool is_binary, size_t bytes_ma
 
 TEST(marks_and_line_ends_do_not_change_a_text)
 {
-    static const char *const forms[] = {"a\t1\n\né\n", "a\t1\n\né", "a\t1\r\n\r\né\r\n", MARK "a\t1\n\n" MARK "é\r"};
+    static const char *const forms[] = {"\n \na\t1\n\né\n\t\n", "a\t1\n\né", "a\t1\r\n\r\né\r\n",
+                                        MARK "a\t1\n\n" MARK "é\r"};
 
     for (size_t i = 0; i < sizeof forms / sizeof forms[0]; i++) {
         ck_assert(input_read_all(slice_of(forms[i]), false, 100));

@@ -11,7 +11,7 @@ import subprocess
 import tempfile
 import time
 
-from harness import process, settings
+from harness import process, saved, settings
 from harness.api import CALL_SECONDS, again, jobs_pb2
 from harness.case import main
 from harness.cluster import STEADY, Cluster
@@ -141,7 +141,13 @@ class Commands(EntityCase):
         self.assertEqual(self.json("ask", pump, "service")["address"], pump)
         self.assertEqual(self.json("show", pump)["address"], pump)
         self.assertEqual([entity["address"] for entity in self.objects("list", "pump/odd/Zoë = {5")], [pump])
-        for words in (("show", pump), ("list", "pump/odd/"), ("watch", pump, "--until", "idle"), ("jobs", "odd")):
+        for words in (
+            ("show", pump),
+            ("show", shown),
+            ("list", "pump/odd/"),
+            ("watch", pump, "--until", "idle"),
+            ("jobs", "odd"),
+        ):
             self.assertIn(shown, self.lockstep(*words))
         self.lockstep(
             "work",
@@ -213,6 +219,12 @@ class Commands(EntityCase):
             seen, [r'service parts=1,2 note="$(x) \"y\""', job["job"], "1", "pump/input", "service", "1,2", '$(x) "y"']
         )
         self.assertEqual((json.loads(fields), self.fields("pump/input")["level"]), (job["fields"], 3))
+
+    def test_commands_and_answers_are_read_as_people_save_them(self):
+        pathlib.Path(self.directory, "answer").write_bytes(saved.at_worst("set·level=7\n"))
+        self.lockstep("propose", "-", stdin=saved.at_worst('pump/saved·set·{"level":·2}\npump/saved·service\n'))
+        self.lockstep("work", "saved", "--drain", "--exec", "cat answer", directory=self.directory)
+        self.assertEqual(self.fields("pump/saved")["level"], 7)
 
     def test_each_end_of_a_program_is_reported(self):
         ends = {

@@ -378,7 +378,7 @@ class InACluster(SqlCase):
         self.nodes = self.cluster(nodes=5, machine="sql", sections={"storage": {"memtable": "1MiB"}})
         self.nodes.start().settled()
         self.lockstep("propose", "CREATE TABLE log(id INTEGER PRIMARY KEY, at, angle, noise)")
-        client = self.background(self.command("propose", "-", "--timeout", f"{settings.timeout(120)}s"))
+        client = self.background(self.command("propose", "--lines", "-", "--timeout", f"{settings.timeout(120)}s"))
         insert = "INSERT INTO log VALUES(NULL, julianday(), sin(random()), randomblob(30000))"
         kills, inserts = settings.by_length(2, 3, 40), 20
 

@@ -5,7 +5,7 @@ import json
 import shutil
 
 import sql_histories
-from harness import settings
+from harness import saved, settings
 from harness.case import main
 from test_sql import AUTH, MISUSE, SqlCase
 
@@ -64,6 +64,38 @@ class Requests(SqlCase):
                 ("CREATE TEMP TABLE copy AS SELECT 1; SELECT count(*) FROM COPY", 0, "1"),
             ]
         )
+
+
+class Scripts(SqlCase):
+    def test_standard_input_is_one_request_unless_lines_are_asked_for(self):
+        self.nodes = self.cluster(nodes=1, machine="sql")
+        self.nodes.start().settled()
+        self.lockstep("propose", f"{SHOP}; {ROWS}")
+
+        # As separate requests, some lines of these scripts would delete rows.
+        script = "/* not yet:\nDROP TABLE purchase;\n*/\nDELETE·FROM purchase\nWHERE id = 9;\n"
+        for content in saved.forms(script).values():
+            self.lockstep("propose", "-", stdin=content)
+        self.lockstep(
+            "propose", "-", stdin=b"CREATE TABLE copy AS SELECT * FROM missing;\nDELETE FROM purchase;", code=5
+        )
+        self.assertEqual(self.lockstep("query", "-", stdin=saved.at_worst("SELECT·count(*)\nFROM purchase\n")), "2\n")
+
+        insert = f"INSERT INTO customer(name) VALUES('{'x' * 100_000}');\n".encode()
+        for count in 20, 50:  # more than a command, and more than a message
+            self.assertIn("--lines", self.lockstep("propose", "-", stdin=insert * count, code=5))
+        self.lockstep("propose", "--lines", "-", stdin=insert * 20)
+        self.assertEqual(self.lockstep("query", "SELECT count(*) FROM customer"), "22\n")
+
+    def test_show_takes_an_id_as_list_prints_it(self):
+        self.nodes = self.cluster(nodes=1, machine="sql")
+        self.nodes.start().settled()
+        rows = """('a b'), ('"a b"'), ('C:\\new'), ('a' || char(10, 27)), ('é/')"""
+        self.lockstep("propose", f"CREATE TABLE t(id TEXT PRIMARY KEY); INSERT INTO t VALUES {rows}")
+
+        listed = self.lockstep("list", "t").splitlines(keepends=True)
+        self.assertEqual([self.lockstep("show", line.partition("  ")[0]) for line in listed], listed)
+        self.assertEqual(len(listed), 5)
 
 
 class Upgrades(SqlCase):
@@ -128,17 +160,6 @@ class Upgrades(SqlCase):
         self.assertIn("has had 1 later migration", self.upgrade(first, code=5))
         self.upgrade(first, *confirm)
         self.lockstep("propose", "INSERT INTO purchase VALUES(8, 2)")
-
-        # As separate requests, this script would discard rows that it has failed to copy.
-        for discard in "drop table purchase", "  DELETE FROM purchase WHERE id = 7;", "UPDATE purchase SET id = -id;":
-            piped = f"CREATE TEMP TABLE copy AS SELECT * FROM purchase\nSELECT 1\n{discard}\n"
-            self.assertIn("line 3 could discard data", self.lockstep("propose", "-", stdin=piped.encode(), code=5))
-        self.lockstep("propose", "-", stdin=b"CREATE TABLE scratch(a)\nDELETE FROM scratch; \r\nDROP TABLE scratch\n")
-
-        # The first line of each of these statements is valid alone, and would change every row.
-        for start in "DELETE FROM purchase", "update purchase set id = -id":
-            piped = f"SELECT 1\n{start}\nWHERE id = 9;\n"
-            self.assertIn("line 2 could be an incomplete", self.lockstep("propose", "-", stdin=piped.encode(), code=5))
 
         # The script does not run again.
         self.assertNotIn("warning", self.upgrade(second))
