@@ -88,6 +88,7 @@ lib_cli = static_library(
   'state/work_program.c',
   'cluster/backfills.c',
   'cluster/init.c',
+  'cluster/key_retention.c',
   'cluster/machine.c',
   'cluster/machine_calls.c',
   'cluster/member.c',

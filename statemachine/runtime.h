@@ -123,10 +123,19 @@ struct runtime_answer {
     struct lockstep_payload reply;
 };
 
+/* A dated key counts as an ordinary key if its date is further ahead of log time than the first number. The second is
+ * how far the date may be behind while there is no lack of space: the 30 s for which clients retry, and a minute for a
+ * slow clock. */
+enum { KEY_DATE_AHEAD_MS = 2000, KEY_DATE_BEHIND_MS = 90000 };
+
 enum runtime_key {
     RUNTIME_KEY_NOT_KEPT, /* the runtime keeps no key for such a command */
     RUNTIME_KEY_NEW,      /* the runtime keeps the key if it gets the command, unless the quota rejects the command */
     RUNTIME_KEY_REPEATED, /* the runtime must not get the command, which has an answer */
+    /* Only while the host's key_retention_ns() is not 0: */
+    RUNTIME_KEY_SHARE_NEAR, /* as RUNTIME_KEY_NEW, and the client has used half of its share of keys */
+    RUNTIME_KEY_SHARE_USED, /* the runtime must not get the command, and no copy of it was applied */
+    RUNTIME_KEY_TOO_OLD,    /* the runtime must not get the command, and no copy was applied in the last minute */
 };
 
 enum runtime_kind { RUNTIME_NONE, RUNTIME_MANAGED, RUNTIME_ENTITIES };

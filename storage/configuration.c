@@ -2,13 +2,14 @@
 /* configuration.c - validates, encodes and decodes the cluster's configuration. The layout, by offset:
  *
  * configuration  0 magic u32   4 crc u32 (bytes 8..)   8 version u32   12 bytes u32 (all)
- *               16 uncommitted_bytes_max u64   24 level u32   28 member_count u16   30 removed_count u16
+ *               16 uncommitted_bytes_max u64   24 level u16   26 key_retention_s u16
+ *               28 member_count u16   30 removed_count u16
  *               32 session_window u32  36 sessions_max u32   40 session_replies_bytes u32   44 session_expiry_ms u32
  *               48 cluster_id u64   56 incarnation u32   60 format_level u32
  *               64 first_quota_bytes u64   72 secret[32]  104 keys_max u32  108 bootstrap_s u32
  *              112 members, then removed names[64], then a struct machine_record (machine_change.h)
- *                   Version 600 ends with a struct quota_record, which may be all zero. A configuration with neither
- *                   a quota record nor bootstrap_s has version 200.
+ *                   Version 600 ends with a struct quota_record, which may be all zero. A configuration without
+ *                   a quota record, bootstrap_s and key_retention_s has version 200.
  * member         0 id u64   8 role u8   9 priority u8  10 zero[6]
  *               16 name[64]   80 client[272]  352 peer[272]: texts end with a 0 and are padded with zeros */
 #include "storage/configuration.h"
@@ -23,12 +24,12 @@
 #include "lockstep/errors.h"
 
 enum { CONFIGURATION_MAGIC = 0x4743534c /* "LSCG" */, CRC_FROM = 8, VERSION_WITH_QUOTA = 600 };
-enum { VERSION_WITH_BOOTSTRAP_TIME = 600 };
+enum { VERSION_WITH_BOOTSTRAP_TIME = 600, VERSION_WITH_KEY_RETENTION = 600 };
 
 struct configuration_head {
     uint32_t magic, crc, version, bytes;
     uint64_t uncommitted_bytes_max;
-    uint32_t level;
+    uint16_t level, key_retention_s;
     uint16_t member_count, removed_count;
     uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms;
     uint64_t cluster_id;
@@ -79,6 +80,11 @@ bool configuration_can_record_quota(const struct configuration *c)
     return c->format_level >= VERSION_WITH_QUOTA;
 }
 
+bool configuration_can_record_key_retention(const struct configuration *c)
+{
+    return c->format_level >= VERSION_WITH_KEY_RETENTION;
+}
+
 static bool configuration_quota_valid(const struct configuration *c)
 {
     const struct quota_record *quota = &c->quota;
@@ -90,6 +96,7 @@ static bool configuration_quota_valid(const struct configuration *c)
 
 static uint32_t configuration_version(const struct configuration *c)
 {
+    if (c->key_retention_s != 0) return VERSION_WITH_KEY_RETENTION;
     if (c->constants.bootstrap_s != 0) return VERSION_WITH_BOOTSTRAP_TIME;
     return c->quota.wanted_bytes != 0 ? VERSION_WITH_QUOTA : FORMAT_LEVEL_FIRST;
 }
@@ -101,7 +108,7 @@ bool configuration_valid(const struct configuration *c)
     if ((c->cluster_id == 0) != (c->incarnation == 0)) return false;
     if (!machine_record_valid(&c->machine) || c->removed_count > CONFIGURATION_REMOVED_MAX) return false;
     if (!configuration_quota_valid(c)) return false;
-    if (c->constants.bootstrap_s > UINT32_MAX) return false;
+    if (c->constants.bootstrap_s > UINT32_MAX || c->key_retention_s > KEY_RETENTION_S_MAX) return false;
 
     for (uint32_t i = 0; i < c->removed_count; i++)
         if (!configuration_text_valid(c->removed[i], sizeof c->removed[i])) return false;
@@ -201,7 +208,8 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
         .version = configuration_version(c),
         .bytes = (uint32_t)(sizeof head + c->member_count * sizeof(struct member_bytes)),
         .uncommitted_bytes_max = c->uncommitted_bytes_max,
-        .level = c->level,
+        .level = (uint16_t)c->level,
+        .key_retention_s = (uint16_t)c->key_retention_s,
         .member_count = (uint16_t)c->member_count,
         .removed_count = (uint16_t)c->removed_count,
         .session_window = c->session_window,
@@ -313,6 +321,7 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
         .format_level = head.format_level,
         .constants = {.first_quota_bytes = head.first_quota_bytes, .bootstrap_s = head.bootstrap_s},
         .keys_max = head.keys_max,
+        .key_retention_s = head.key_retention_s,
     };
     memcpy(c.constants.secret, head.secret, sizeof head.secret);
 

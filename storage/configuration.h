@@ -26,6 +26,10 @@ enum {
     CONFIGURATION_REMOVED_MAX = 32,
 };
 
+/* An upgrade sets KEY_RETENTION_S_INHERITED. Like any retention below the expiry of sessions, it stands for that expiry,
+ * which is what version 0.5 guaranteed. */
+enum { KEY_RETENTION_S_INHERITED = 1, KEY_RETENTION_S_DEFAULT = 600, KEY_RETENTION_S_MAX = 3600 };
+
 enum durability_level { DURABILITY_LEVEL_FSYNC = 1, DURABILITY_LEVEL_OS = 2 };
 
 /* The same numbers as in the core (raft/raft.h). A configuration with any of the last three roles is joint. */
@@ -69,6 +73,9 @@ struct configuration {
     uint32_t level; /* enum durability_level */
     /* E10: limits of sessions and idempotency keys. They never change in a group, so all replicas decide alike. */
     uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms, keys_max;
+    /* E11: how long an ordinary idempotency key is guaranteed. 0 = keys work as in version 0.5, without dates and
+     * shares. No later configuration goes back to 0. */
+    uint32_t key_retention_s;
     struct machine_constants constants;
     /* The cluster of these members. Each `recover` or `backup restore` begins a new incarnation of the cluster, with a
      * new cluster id and the next incarnation number. Incarnation 1 began at the cluster's bootstrap. */
@@ -104,6 +111,8 @@ bool configuration_valid(const struct configuration *configuration);
 bool configuration_can_record_bootstrap_time(const struct configuration *configuration);
 /* Whether the configuration's format level has the quota record. */
 bool configuration_can_record_quota(const struct configuration *configuration);
+/* Whether the configuration's format level has the key retention. */
+bool configuration_can_record_key_retention(const struct configuration *configuration);
 bool configuration_is_joint(const struct configuration *configuration);
 /* Turn a joint configuration into the configuration that follows it. Any other configuration stays as it is. */
 void configuration_end_joint(struct configuration *joint);

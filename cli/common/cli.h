@@ -140,6 +140,7 @@ struct command {
     X(command_serve)                                                                                                   \
     X(command_config_check)                                                                                            \
     X(command_cluster_init)                                                                                            \
+    X(command_cluster_key_retention)                                                                                   \
     X(command_cluster_finalize_upgrade)                                                                                \
     X(command_cert_ca)                                                                                                 \
     X(command_cert_node)                                                                                               \

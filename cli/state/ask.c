@@ -57,8 +57,9 @@ int entity_ask(const struct cli *cli, enum notation_use use, const char *key)
     struct scan scan = scan_of(text, strlen(text), why);
     const struct slice message = scan_word(&scan);
     char bytes[ADDRESS_BYTES];
-    const struct pb_ask_request request = {shown_address_read(cli->words[0], bytes, sizeof bytes), message,
-                                           scan_rest(&scan), 0};
+    const struct pb_ask_request request = {.address = shown_address_read(cli->words[0], bytes, sizeof bytes),
+                                           .message = message,
+                                           .fields = scan_rest(&scan)};
 
     enum pb_kind kind = KIND_ASK_AS_OPERATOR;
     if (use == NOTATION_QUERY) kind = KIND_READ;

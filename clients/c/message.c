@@ -149,7 +149,8 @@ size_t lockstep_ask_write(void *to, size_t capacity, const char *address, const 
                       (int)LOCKSTEP_QUERY_READ == KIND_READ,
                   "as in the API");
 
-    const struct pb_ask_request request = {slice_of(address), slice_of(message), slice_of(fields), 0};
+    const struct pb_ask_request request = {
+        .address = slice_of(address), .message = slice_of(message), .fields = slice_of(fields)};
     const size_t bytes = pb_bytes(&request);
     if (bytes <= capacity) (void)pb_write(to, &request);
     return bytes;

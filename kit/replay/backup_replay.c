@@ -67,7 +67,8 @@ static int replay_plan_head(void *context, const struct backup_head *head)
                                            LOCKSTEP_MILLISECONDS(first->session_expiry_ms), first->keys_max},
                               .constants = first->constants,
                               .cluster_id = head->bootstrap.cluster_id,
-                              .format_level = first->format_level};
+                              .format_level = first->format_level,
+                              .key_retention_s = first->key_retention_s};
 
     r->writer = record->active;
     r->has_pairs = head->has_pairs;

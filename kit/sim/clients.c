@@ -575,6 +575,10 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
         thief_answered(world, outcome);
         return;
     }
+    if ((tag & SIM_STUB) != 0) {
+        stubs_answered(world, tag, outcome);
+        return;
+    }
     if ((tag & SIM_KEEPER) != 0) {
         trace_event(&world->trace, world->now_ns, m->i, TRACE_KEPT, tag & ~SIM_KEEPER,
                     (uint64_t)(int64_t)outcome->error);
@@ -774,6 +778,7 @@ void clients_new_incarnation(struct world *world)
     world->incarnations++;
     world->ticks.may_crash_last = world->ticks.crashed = 0; /* positions are used again */
     keeper_forget(world);
+    stubs_new_incarnation(world);
 
     /* Acknowledged commands may have been lost, so later reads need not see them. */
     while (world->floor_count > 0 && world->floors[world->floor_count - 1].index > checks_committed(world))

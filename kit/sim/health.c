@@ -15,6 +15,8 @@ static bool problem_may_last(const struct world *world, const struct overview_pr
     switch (problem->code) {
     case PROBLEM_ADDRESS_DIFFERS: /* moves.c leaves some addresses out of the log */
     case PROBLEM_CALLS_FAULTING:  /* for a minute after the last fault */
+    case PROBLEM_KEY_SHARE_NEAR:
+    case PROBLEM_KEYS_REJECTED:
     case PROBLEM_DISK_CORRUPT:
     case PROBLEM_MACHINE_DEGRADED:
     case PROBLEM_CLOCK_SKEW:

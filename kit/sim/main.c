@@ -430,6 +430,8 @@ static void summary_print(uint64_t real_us)
         [COUNT_CALLS] = "calls",
         [COUNT_KEYS] = "keys",
         [COUNT_REPEATED_KEYS] = "answers after a repetition with a key",
+        [COUNT_STUB_REPEATS] = "copies of stubs recognized",
+        [COUNT_STUB_LATE_COPIES] = "rejected as too old",
         [COUNT_TRACED_ANSWERED] = "traced commands answered from the log",
         [COUNT_TRACED_NOT_APPENDED] = "traced commands found not appended",
         [COUNT_STEPS] = "steps of streams",

@@ -44,6 +44,7 @@ lib_simulator = static_library(
   'divergence.c',
   'faults.c',
   'keeper.c',
+  'stubs.c',
   'leases.c',
   'incarnation.c',
   'linearizable.c',

@@ -335,7 +335,7 @@ void plan_only_sustained(struct sim_plan *plan)
     random_seed(&r, plan->seed ^ UINT64_C(0x62756c6b));
 
     plan_only_slow(plan);
-    plan->slow.happens = plan->has_service = false;
+    plan->slow.happens = plan->has_service = plan->has_stubs = false;
     plan->clone_ns = 0;
     plan->listed = plan->nodes = plan->seed % 2 == 0 ? 3 : 1;
     plan->hears = 0;
@@ -368,7 +368,7 @@ void plan_only_sustained(struct sim_plan *plan)
 
 void plan_use_own_service(struct sim_plan *plan)
 {
-    plan->has_service = false;
+    plan->has_service = plan->has_stubs = false;
     if (!plan->evicts_keys) plan->sessions.keys_max = 2048;
 }
 
@@ -425,6 +425,11 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan->has_transfers = random_chance(&r, 1, 2);
     if (plan->has_transfers && !plan->has_service) plan->sessions.keys_max = 2048;
 
+    /* The stubs should also meet the change of the format level, which few seeds have. */
+    const bool has_keys = plan->has_service || plan->has_transfers;
+    plan->has_stubs = plan->evicts_keys || (!has_keys && plan->format_level < FORMAT_LEVEL);
+    if (plan->has_stubs && !has_keys) plan->sessions.keys_max = (uint32_t)plan_log_uniform(&r, 2, 64);
+
     random_seed(&r, seed ^ UINT64_C(0x736c6f77));
     plan_slowness(plan, &r);
 
@@ -478,6 +483,7 @@ void plan_print(const struct sim_plan *plan, FILE *to)
     if (plan->has_service) fprintf(to, " service keys=%u", plan->sessions.keys_max);
     if (plan->slow.happens) plan_print_slowness(&plan->slow, to);
     if (plan->format_level != FORMAT_LEVEL) fprintf(to, " format_level=%u", plan->format_level);
+    if (plan->has_stubs) fprintf(to, " stubs");
     if (plan->has_transfers) fprintf(to, " transfers");
     if (plan->interrupts_per_1000 != 0)
         fprintf(to, " interrupts=%u/1000 reader<=%" PRIu64 "ms", plan->interrupts_per_1000,

@@ -124,6 +124,7 @@ struct sim_plan {
     bool evicts_keys;   /* sessions.keys_max is small, so clients do not rely on their idempotency keys */
     bool omits_keys;    /* that table was full in the slow phase, so commands get no keys until its end */
     bool has_transfers; /* clients of the accounts ask for transfers, whose replies are deferred */
+    bool has_stubs;     /* stubs.c. Only if no client relies on its idempotency keys */
     bool has_keeper;    /* a client that only keeps its session alive */
     uint64_t client_timeout_ns;
 

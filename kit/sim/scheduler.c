@@ -73,6 +73,7 @@ void world_open(struct world *world, const struct sim_plan *plan, struct copies 
     witness_open(world);
     clients_open(world);
     keeper_open(world);
+    stubs_open(world);
     observers_open(world);
     watchers_open(world);
     streams_open(world);
@@ -196,6 +197,7 @@ enum {
     DUE_CALL,
     DUE_CLIENTS,
     DUE_KEEPER,
+    DUE_STUBS,
     DUE_OBSERVERS,
     DUE_WATCHERS,
     DUE_STREAMS,
@@ -238,6 +240,7 @@ static struct due next_due(struct world *world)
 
     due_consider(&due, clients_next_ns(world), DUE_CLIENTS, NULL, 0);
     due_consider(&due, keeper_next_ns(world), DUE_KEEPER, NULL, 0);
+    due_consider(&due, world->stubs.due_ns, DUE_STUBS, NULL, 0);
     due_consider(&due, observers_next_ns(world), DUE_OBSERVERS, NULL, 0);
     due_consider(&due, world->watchers_due_ns, DUE_WATCHERS, NULL, 0);
     due_consider(&due, world->streams_due_ns, DUE_STREAMS, NULL, 0);
@@ -271,6 +274,7 @@ bool world_step(struct world *world, uint64_t end_ns)
     case DUE_CALL: clients_arrive(world, due.m); break;
     case DUE_CLIENTS: clients_work(world); break;
     case DUE_KEEPER: keeper_work(world); break;
+    case DUE_STUBS: stubs_work(world); break;
     case DUE_OBSERVERS: observers_work(world); break;
     case DUE_WATCHERS: watchers_work(world); break;
     case DUE_STREAMS: streams_work(world); break;

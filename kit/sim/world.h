@@ -159,6 +159,22 @@ struct client {
 };
 
 /* A client that does nothing but keep its session alive. */
+enum { SIM_STUB_COMMANDS = 256 };
+
+struct stubs {
+    struct random random;
+    uint64_t due_ns;
+    uint64_t retention_ns_min; /* the shortest retention that the cluster may have had */
+    uint64_t count;            /* of all commands. The newest are in `commands`, by their number */
+    struct stub_command {
+        uint64_t began_ns, date_ms;
+        bool is_surely_dated;  /* the date counts for every copy */
+        uint32_t possible;     /* copies that were not rejected */
+        log_position position; /* as a node has answered; 0 = none has */
+        raft_index index;
+    } commands[SIM_STUB_COMMANDS];
+};
+
 struct keeper {
     uint64_t due_ns;
     uint64_t session; /* 0 = none is open */
@@ -333,6 +349,8 @@ enum count {
     COUNT_CALLS,
     COUNT_KEYS,
     COUNT_REPEATED_KEYS,
+    COUNT_STUB_REPEATS,
+    COUNT_STUB_LATE_COPIES,
     COUNT_TRACED_ANSWERED,
     COUNT_TRACED_NOT_APPENDED,
     COUNT_STEPS,
@@ -424,6 +442,7 @@ struct world {
     } transfers;
 
     struct keeper keeper;
+    struct stubs stubs;
     struct watcher watchers[SIM_WATCHERS_MAX];
     unsigned watcher_count;
     uint64_t watchers_due_ns;
@@ -682,6 +701,13 @@ void clocks_check_leader(struct member *m, bool has_appended);
 
 /* leases.c */
 void leases_said(struct world *world, unsigned from, const struct raft_message *message);
+
+/* stubs.c */
+#define SIM_STUB (UINT64_C(1) << 60) /* this bit of a command's tag: a stub asked */
+void stubs_open(struct world *world);
+void stubs_work(struct world *world);
+void stubs_answered(struct world *world, uint64_t tag, const struct reply *answer);
+void stubs_new_incarnation(struct world *world);
 
 /* keeper.c */
 #define SIM_KEEPER (UINT64_C(1) << 63) /* this bit of a tag: the keeper asked */

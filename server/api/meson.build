@@ -27,6 +27,7 @@ lib_api = static_library(
   'calls/call.c',
   'calls/errors.c',
   'calls/forward.c',
+  'calls/keys.c',
   'calls/method_counts.c',
   'calls/permissions.c',
   'calls/retry.c',

@@ -9,6 +9,13 @@ int node_propose(struct node *node, const struct node_command *command, bool may
 {
     lk_assert(!node->in_iteration);
 
+    struct node_command dated;
+    if (command->key_date_ms != 0 && node_keys_are_dated(&node->requests)) {
+        dated = *command;
+        dated.seq = key_seq_with_date(command->seq, command->key_date_ms);
+        command = &dated;
+    }
+
     const uint64_t sealed = node->counters.entries_appended;
     const uint8_t origin = command->is_traced ? NODE_ORIGIN_TRACED : NODE_ORIGIN_HERE;
     int rc = node_propose_from(&node->requests, command, origin, tag);
@@ -239,6 +246,8 @@ uint64_t node_cluster_id(const struct node *node) { return replication_cluster_i
 uint32_t node_command_bytes_max(const struct node *node) { return replication_command_bytes_max(&node->replication); }
 bool node_removed(const struct node *node) { return replication_removed(&node->replication); }
 bool node_machine_refuses(const struct node *node) { return apply_machine_refuses(&node->apply); }
+uint64_t node_key_retention_ns(const struct node *node) { return node_keys_retention_ns(&node->requests); }
+uint64_t node_key_time_ms(const struct node *node, uint64_t date_ms, bool always) { return node_keys_time_ms(&node->requests, date_ms, always); }
 const struct session_limits *node_sessions(const struct node *node) { return apply_sessions(&node->apply); }
 struct node_watch_view node_watch_view(struct node *node) { return requests_watch_view(&node->requests); }
 int node_backup(struct node *node, const struct backup_request *request, uint64_t tag)

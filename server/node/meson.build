@@ -50,6 +50,7 @@ lib_node = static_library(
   'requests/backups.c',
   'requests/events.c',
   'requests/forwards.c',
+  'requests/keys.c',
   'requests/observers.c',
   'requests/operator.c',
   'requests/proposals.c',

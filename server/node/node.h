@@ -284,7 +284,8 @@ uint64_t node_request_count(const struct node *node);
 struct node_command {
     uint16_t kind; /* enum command_kind */
     uint64_t session, seq;
-    const char *client; /* the name in the client's certificate; NULL = none */
+    uint64_t key_date_ms; /* of a dated idempotency key, whose id lacks the date so far (key_id.h); otherwise 0 */
+    const char *client;   /* the name in the client's certificate; NULL = none */
     const uint8_t *payload;
     uint32_t payload_bytes;
     bool waits;   /* the caller repeats the command until there is space, so EFULL does not count as a rejection */
@@ -377,6 +378,7 @@ enum node_machine_action {
     NODE_MACHINE_SKIP,        /* the leader: skip the command at which it is halted */
     NODE_MACHINE_FINALIZE_UPGRADE, /* the leader: raise the format level */
     NODE_MACHINE_CONFIGURED,       /* as UPGRADE, to the file that all members are configured with */
+    NODE_MACHINE_KEY_RETENTION,    /* the leader: show or change the retention of idempotency keys */
 };
 
 struct node_machine_request {
@@ -391,6 +393,7 @@ struct node_machine_request {
     bool stops_for_drawbacks; /* UPGRADE, CONFIGURED: so does any other warning that has to come beforehand */
     bool is_of_shard;         /* UPGRADE, CONFIGURED, FINALIZE_UPGRADE: the caller knows that the cluster is a shard */
     log_position position;    /* SKIP */
+    uint32_t key_retention_s; /* KEY_RETENTION; 0 = change nothing */
     char client[NODE_SOURCE_BYTES_MAX]; /* who asks, for the log */
     /* STORE: the bytes from `offset` on, of a file of total_bytes. */
     const uint8_t *chunk;
@@ -408,6 +411,7 @@ struct node_machine_result {
     uint64_t pause_ms;             /* with needs_confirmation: the pause, if it exceeds pause_ms_max */
     bool has_risks, has_drawbacks; /* with needs_confirmation: the request stops for these, and `text` has them */
     raft_index index;              /* UPGRADE, CONFIGURED, when done: of the entry that activated the version */
+    uint32_t key_retention_s;      /* KEY_RETENTION, when done */
     uint64_t offset;               /* STORE: where the next chunk must begin */
     char text[6144];               /* for people: the result, or the present step */
 };
@@ -597,6 +601,12 @@ bool node_is_serving(struct node *node, const struct node_status *status);
 const struct node_options *node_options_of(const struct node *node);
 /* The limits of the cluster, or those of the configuration file before bootstrap. */
 const struct session_limits *node_sessions(const struct node *node);
+
+/* For how long the cluster guarantees an ordinary idempotency key. */
+uint64_t node_key_retention_ns(const struct node *node);
+/* The time by which the client of a key with this date should date its keys, in ms since 1970. Returns 0 if that date
+ * is about right, unless `always` is set. */
+uint64_t node_key_time_ms(const struct node *node, uint64_t date_ms, bool always);
 
 /* The entry at which the replica of a stopped node was found to differ from the majority (D8). 0 = no divergence in
  * the cluster with this id, or none since the last state transfer. Only reads the data directory. Thread: any. */

@@ -21,6 +21,7 @@
 #include "proto/log/entry.h"
 #include "statemachine/map/map.h"
 #include "statemachine/runtime.h"
+#include "statemachine/runner/key_alerts.h"
 #include "statemachine/runner/mailbox.h"
 #include "statemachine/runner/metrics.h"
 #include "statemachine/runner/profile.h"
@@ -54,9 +55,10 @@ struct runner_setup {
     uint64_t reader_timeout_ns; /* a reader ends after this time; 0 = never */
     struct session_limits sessions;
     struct machine_constants constants;
-    uint64_t cluster_id;   /* the cluster id in the bootstrap record */
-    uint32_t format_level; /* likewise */
-    bool shows_faults;     /* see struct lockstep_host. This changes replies, so a real log never runs with it */
+    uint64_t cluster_id;      /* the cluster id in the bootstrap record */
+    uint32_t format_level;    /* likewise */
+    uint32_t key_retention_s; /* likewise */
+    bool shows_faults;        /* see struct lockstep_host. This changes replies, so a real log never runs with it */
 
     bool restores;       /* the inbox begins with a snapshot; otherwise the state is empty and entry 1 comes first */
     bool converts;       /* another version wrote the snapshot, so the hash of its state cannot be checked */
@@ -194,6 +196,7 @@ struct channel_board {
     /* Acknowledges copied_index: the runner no longer points into the mapped log up to this index. */
     _Atomic raft_index unmapped_index;
     _Atomic uint64_t queries_run, batches, session_count, key_count, session_due_ns, tick_due_ns;
+    struct key_alerts key_alerts;
     _Atomic uint64_t shards; /* the runtime writes these two */
     _Atomic uint32_t served_epochs[BUCKETS];
     _Atomic uint64_t snapshot_interval, apply_ns;

@@ -1,18 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* keys.c - see keys.h.
  *
- * A client attaches a key of its choice to a command, and sends the same key with each retry. The table remembers
- * the key, a hash of the request and the outcome. session_replies.c stores the reply itself.
- *
- * The keys are a queue in a ring, and a key never changes. Keys are numbered from 1, and a number gives the place in
- * the ring. The numbers differ between replicas, and no result depends on them.
- *   - A bucket holds the number of its newest key, and each key holds the number of the next older key in the bucket.
- *     The chain ends at a number that was forgotten, so nothing is ever removed from a chain.
- *   - A frozen state is a range of numbers. It is written from the oldest key on, and always before a key is
- *     overwritten.
+ * A client attaches a key to a command, and sends the same key with each retry. The table remembers the key, a hash of
+ * the request and the outcome. session_replies.c stores the reply itself. There is one queue for each kind of key:
+ *   - Dated keys are evicted whenever space is needed. The "horizon" is the latest date of any evicted key. An absent
+ *     key with a later date is new, and any other is rejected. So no clock has to be right for safety (E12).
+ *   - Ordinary keys are never evicted within the retention. Instead, a client may add one only while it holds fewer
+ *     than remain free. That is its "share", which leaves space for every other client.
+ * Both kinds stay for up to an hour while there are few of them.
  *
  * The table has a clock of its own, which leaves out outages (E4) and never falls (M12). If the keys were renewed
- * like sessions instead, a full table would reject all commands for a minute after each election. */
+ * like sessions instead, a client with a full share would be rejected for a whole retention after each election. */
 #include "statemachine/runner/keys.h"
 
 #include <assert.h>
@@ -24,120 +22,61 @@
 #include <xxhash.h>
 
 #include "base/assert.h"
+#include "base/formats.h"
 #include "lockstep/errors.h"
-#include "lockstep/wire.h"
-#include "proto/log/entry.h"
-#include "storage/directory/version_file.h"
+#include "statemachine/runtime.h"
 
-struct key_slot {
-    struct key key;
-    uint64_t older;
+#define KEYS_KEPT_NS LOCKSTEP_HOURS(1)
+
+/* The tag of an ordinary key is a hash of its client's name, with this bit if the key's seq holds a date. */
+#define KEY_TAG_HAS_DATE (UINT32_C(1) << 31)
+
+enum {
+    /* Each client counts in two tallies, and holds at most as many keys as the lower one says. So one client is
+     * mistaken for another only if all bits of their tags are equal. */
+    TALLY_BITS = 15,
+    TALLIES = 2 << TALLY_BITS,
+    /* Dated keys that no client still retries fill at most this fraction of their queue, which keeps snapshots small. */
+    DATED_SPARE_DIVISOR = 16,
 };
 
-/* The state as bytes: this header, then the keys from the oldest on. */
+/* The state as bytes: this header, then the ordinary keys from the oldest on. Version 600 continues the header with a
+ * struct keys_marks, has a tag after each ordinary key, and ends with the dated keys. */
 struct keys_header {
     uint64_t count, clock_ns;
 };
-static_assert(sizeof(struct keys_header) == 16 && sizeof(struct key) == 40, "no padding is written");
+
+struct keys_marks {
+    uint64_t horizon_ms;
+    uint64_t evicted_ns;      /* when the last evicted dated key had been added */
+    uint64_t rewound_ms;      /* the log time after the last rewind */
+    uint32_t rewound_count;   /* this many dated keys were added before that rewind */
+    uint32_t evictable_count; /* this many ordinary keys have outlived the retention */
+    uint64_t dated_count;     /* only in a snapshot */
+};
+static_assert(sizeof(struct keys_header) == 16 && sizeof(struct keys_marks) == 40, "no padding is written");
 
 struct keys {
     uint32_t keys_max;
-    uint64_t kept_ns, kept_ns_min, hash_key;
-    uint64_t clock_ns;   /* only differences matter, so the clock may wrap around */
-    uint64_t first, end; /* the numbers of the oldest key and of the next key */
-    struct key_slot *slots;
-    uint64_t *buckets, bucket_mask;
-    struct lockstep_hash hash;        /* the sum of the keys' hashes */
-    uint64_t frozen_next, frozen_end; /* the numbers that are still to write */
-    uint8_t *frozen_to;
+    uint64_t kept_ns_min, retention_ns;
+    uint64_t clock_ns; /* only differences matter, so the clock may wrap around */
+    struct keys_marks marks;
+    struct key_ring ordinary, dated;
+    uint32_t *tallies; /* of the ordinary keys within the retention */
+    struct key_id admitted_id;
+    uint32_t admitted_tag;
 };
-
-/* Hash a protobuf message regardless of the order of its fields and map entries. The hash must survive an upgrade,
- * so descriptors cannot be used. Instead, any well-formed bytes count as a message, and a message with exactly the
- * fields 1 and 2 counts as a map entry. */
-static uint64_t key_message_hash(const uint8_t *bytes, size_t count, unsigned depth_left, bool *ret_is_entry)
-{
-    struct lockstep_wire wire = lockstep_wire_of(bytes, count);
-    struct lockstep_wire_field field;
-    uint64_t sum = 0, numbers = 0, field_count = 0, index = 0;
-    int rc = LOCKSTEP_EINVAL;
-
-    /* First pass: find out whether the bytes parse as a message. Anything else is hashed as opaque bytes. */
-    while (depth_left > 0) {
-        rc = lockstep_wire_next(&wire, &field);
-        if (rc != 1) break;
-        numbers += field.number;
-        field_count++;
-    }
-    *ret_is_entry = rc == 0 && field_count == 2 && numbers == 1 + 2;
-    if (rc != 0) return XXH3_64bits(bytes, count);
-
-    /* Second pass: add up the fields' hashes, so that their order does not matter. */
-    wire = lockstep_wire_of(bytes, count);
-    for (uint32_t previous = 0; lockstep_wire_next(&wire, &field) == 1; previous = field.number) {
-        bool is_entry = false;
-        if (field.type == LOCKSTEP_WIRE_BYTES)
-            field.value = key_message_hash(field.bytes, field.count, depth_left - 1, &is_entry);
-
-        /* Order does matter within a repeated field, unless the elements are map entries. */
-        index = field.number == previous ? index + 1 : 0;
-        const uint64_t parts[] = {field.number, field.type, is_entry ? 0 : index, field.value};
-        sum += XXH3_64bits(parts, sizeof parts);
-    }
-
-    return sum;
-}
-
-uint64_t key_call_hash(const uint8_t *payload, size_t bytes)
-{
-    enum { DEPTH_MAX = 16 };
-    const size_t path_bytes = bytes > 0 ? MIN(strnlen((const char *)payload, bytes) + 1, bytes) : 0;
-    return XXH3_64bits_withSeed(payload, path_bytes,
-                                key_message_hash(payload + path_bytes, bytes - path_bytes, DEPTH_MAX, &(bool){false}));
-}
-
-struct key_id key_id_of(const char *client, const void *text, size_t text_bytes)
-{
-    lk_assert(text_bytes <= KEY_TEXT_BYTES_MAX);
-
-    /* Hash the client's name with the key, so that two clients can choose the same key. The name is padded to a
-     * fixed width; otherwise client "ab" with key "c" would collide with client "a" with key "bc". */
-    uint8_t bytes[COMMAND_CLIENT_BYTES_MAX + KEY_TEXT_BYTES_MAX] = {0};
-    if (client != NULL) memcpy(bytes, client, strnlen(client, COMMAND_CLIENT_BYTES_MAX));
-    memcpy(bytes + COMMAND_CLIENT_BYTES_MAX, text, text_bytes);
-
-    struct key_id id;
-    const struct version_id digest = version_id_of(bytes, COMMAND_CLIENT_BYTES_MAX + text_bytes);
-    memcpy(&id, digest.sha256, sizeof id);
-
-    /* Bit 63 distinguishes a key from a session, and seq 0 is not valid in a command. */
-    return (struct key_id){(id.session & ~LOCKSTEP_KEY_IS_BRIEF) | UINT64_C(1) << 63, id.seq | 1};
-}
-
-/* Zeroed memory whose pages the system provides on first use. calloc() does not promise that. NULL = out of memory. */
-static void *keys_table_map(size_t bytes)
-{
-    void *table = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-    return table != MAP_FAILED ? table : NULL;
-}
 
 struct keys *keys_open(uint32_t keys_max, uint64_t kept_ns_min, uint64_t hash_key)
 {
     struct keys *keys = malloc(sizeof *keys);
     if (keys == NULL) return NULL;
 
-    uint64_t buckets = 1;
-    while (buckets < keys_max) buckets *= 2;
-    *keys = (struct keys){.keys_max = keys_max,
-                          .kept_ns = kept_ns_min > KEYS_KEPT_NS ? kept_ns_min : KEYS_KEPT_NS,
-                          .kept_ns_min = kept_ns_min,
-                          .hash_key = hash_key,
-                          .first = 1,
-                          .end = 1,
-                          .slots = keys_table_map((keys_max + 1) * sizeof *keys->slots),
-                          .buckets = keys_table_map(buckets * sizeof *keys->buckets),
-                          .bucket_mask = buckets - 1};
-    if (keys->slots != NULL && keys->buckets != NULL) return keys;
+    *keys = (struct keys){
+        .keys_max = keys_max, .kept_ns_min = kept_ns_min, .tallies = key_memory_map(TALLIES * sizeof *keys->tallies)};
+    if (keys->tallies != NULL && key_ring_open(&keys->ordinary, 2 * keys_max, hash_key) &&
+        key_ring_open(&keys->dated, keys_max, hash_key))
+        return keys;
 
     keys_close(keys);
     return NULL;
@@ -146,159 +85,313 @@ struct keys *keys_open(uint32_t keys_max, uint64_t kept_ns_min, uint64_t hash_ke
 void keys_close(struct keys *keys)
 {
     if (keys == NULL) return;
-    if (keys->slots != NULL) (void)munmap(keys->slots, (keys->keys_max + 1) * sizeof *keys->slots);
-    if (keys->buckets != NULL) (void)munmap(keys->buckets, (keys->bucket_mask + 1) * sizeof *keys->buckets);
+
+    key_ring_close(&keys->dated);
+    key_ring_close(&keys->ordinary);
+    if (keys->tallies != NULL) (void)munmap(keys->tallies, TALLIES * sizeof *keys->tallies);
     free(keys);
-}
-
-static struct key_slot *key_slot_of(const struct keys *keys, uint64_t number)
-{
-    return &keys->slots[number % keys->keys_max];
-}
-
-static uint64_t *key_bucket_of(const struct keys *keys, struct key_id id)
-{
-    return &keys->buckets[XXH3_64bits_withSeed(&id, sizeof id, keys->hash_key) & keys->bucket_mask];
 }
 
 uint32_t keys_count(const struct keys *keys)
 {
-    return (uint32_t)(keys->end - keys->first);
+    return key_ring_count(&keys->ordinary) + key_ring_count(&keys->dated);
 }
 
-log_position keys_first_position(const struct keys *keys)
+log_position keys_first_position(const struct keys *keys, bool is_dated)
 {
-    return keys_count(keys) > 0 ? key_slot_of(keys, keys->first)->key.position : UINT64_MAX;
+    const struct key_ring *ring = is_dated ? &keys->dated : &keys->ordinary;
+    return key_ring_count(ring) > 0 ? key_ring_at(ring, 0)->key.position : UINT64_MAX;
 }
 
 struct lockstep_hash keys_hash(const struct keys *keys)
 {
-    return keys->hash;
+    return (struct lockstep_hash){keys->ordinary.hash.low + keys->dated.hash.low + keys->marks.horizon_ms,
+                                  keys->ordinary.hash.high + keys->dated.hash.high};
 }
 
 const struct key *keys_find(const struct keys *keys, struct key_id id)
 {
-    for (uint64_t number = *key_bucket_of(keys, id); number >= keys->first;) {
-        const struct key_slot *slot = key_slot_of(keys, number);
-        if (slot->key.id.session == id.session && slot->key.id.seq == id.seq) return &slot->key;
-        number = slot->older;
-    }
-    return NULL;
+    const struct key *key = key_ring_find(&keys->dated, id);
+    return key != NULL ? key : key_ring_find(&keys->ordinary, id);
 }
 
-/* Forget the oldest key if it is at least `age_ns` old. Returns whether a key was forgotten. */
-static bool keys_forget_oldest(struct keys *keys, uint64_t age_ns)
+uint64_t keys_retention_ns(const struct keys *keys)
 {
-    if (keys_count(keys) == 0) return false;
-
-    const struct key *key = &key_slot_of(keys, keys->first)->key;
-    if (keys->clock_ns - key->added_ns < age_ns) return false;
-
-    XXH128_hash_t hash = XXH3_128bits(key, sizeof *key);
-    keys->hash.low -= hash.low64;
-    keys->hash.high -= hash.high64;
-    keys->first++;
-    return true;
+    return keys->retention_ns != 0 ? MAX(keys->retention_ns, keys->kept_ns_min) : 0;
 }
 
-void keys_pass_time(struct keys *keys, uint64_t passed_ns)
+/* A dated key may be stored as an ordinary key, so this counts on no more than the shortest retention. */
+uint64_t keys_window_ns(const struct keys *keys)
+{
+    return MIN(keys->clock_ns - keys->marks.evicted_ns, keys->kept_ns_min);
+}
+
+/* --- shares --- */
+
+static uint32_t *keys_tally_of(const struct keys *keys, uint32_t tag, unsigned half)
+{
+    return &keys->tallies[half << TALLY_BITS | (tag >> (half * TALLY_BITS)) % (1U << TALLY_BITS)];
+}
+
+static void keys_tally_add(struct keys *keys, uint32_t tag, int change)
+{
+    *keys_tally_of(keys, tag, 0) += (uint32_t)change;
+    *keys_tally_of(keys, tag, 1) += (uint32_t)change;
+}
+
+static enum key_verdict keys_judge_share(const struct keys *keys, uint32_t tag)
+{
+    const uint32_t held = MIN(*keys_tally_of(keys, tag, 0), *keys_tally_of(keys, tag, 1));
+    const uint32_t free_count = keys->ordinary.capacity - key_ring_count(&keys->ordinary) + keys->marks.evictable_count;
+    if (held >= free_count) return KEY_SHARE_USED;
+
+    /* The share ends at (held + free_count) / 2. */
+    return 3 * held >= free_count ? KEY_SHARE_NEAR : KEY_ADMITTED;
+}
+
+/* --- forgetting --- */
+
+/* Whether the ring has a key with `older_count` keys before it that is at least `age_ns` old. */
+static bool keys_have_aged(const struct keys *keys, const struct key_ring *ring, uint32_t older_count, uint64_t age_ns)
+{
+    return older_count < key_ring_count(ring) &&
+           keys->clock_ns - key_ring_at(ring, older_count)->key.added_ns >= age_ns;
+}
+
+/* Take the ordinary keys that have outlived the retention out of their clients' shares. */
+static void keys_release_ordinary(struct keys *keys)
+{
+    const uint64_t retention_ns = MAX(keys->retention_ns, keys->kept_ns_min);
+    while (keys_have_aged(keys, &keys->ordinary, keys->marks.evictable_count, retention_ns))
+        keys_tally_add(keys, key_ring_at(&keys->ordinary, keys->marks.evictable_count++)->tag, -1);
+}
+
+static void keys_evict_ordinary(struct keys *keys, uint64_t time_ns)
+{
+    lk_assert(keys->marks.evictable_count > 0);
+
+    /* The date of a key from a fast clock has usually passed by now. The horizon then covers that key too, unless
+     * that would reject the keys of others. */
+    const struct key_slot *oldest = key_ring_at(&keys->ordinary, 0);
+    const uint64_t date_ms = oldest->key.id.seq >> KEY_DATE_SHIFT;
+    if ((oldest->tag & KEY_TAG_HAS_DATE) != 0 && date_ms + KEY_DATE_BEHIND_MS <= time_ns / LOCKSTEP_MILLISECONDS(1))
+        keys->marks.horizon_ms = MAX(keys->marks.horizon_ms, date_ms);
+
+    keys->marks.evictable_count--;
+    key_ring_pop(&keys->ordinary);
+}
+
+static void keys_evict_dated(struct keys *keys)
+{
+    const struct key *oldest = &key_ring_at(&keys->dated, 0)->key;
+    uint64_t date_ms = oldest->id.seq >> KEY_DATE_SHIFT;
+
+    /* A key from before a rewind must not move the horizon to the dates that clients use now. */
+    if (keys->marks.rewound_count > 0) {
+        keys->marks.rewound_count--;
+        date_ms = MIN(date_ms, keys->marks.rewound_ms);
+    }
+
+    keys->marks.horizon_ms = MAX(keys->marks.horizon_ms, date_ms);
+    keys->marks.evicted_ns = oldest->added_ns;
+    key_ring_pop(&keys->dated);
+}
+
+void keys_pass_time(struct keys *keys, uint64_t passed_ns, uint64_t time_ns)
 {
     keys->clock_ns += passed_ns;
-    while (keys_forget_oldest(keys, keys->kept_ns)) continue;
+    if (keys_count(keys) == 0) return;
+
+    const uint64_t kept_ns = MAX(KEYS_KEPT_NS, keys->kept_ns_min);
+    keys_release_ordinary(keys);
+    while (keys->marks.evictable_count > 0 &&
+           (key_ring_count(&keys->ordinary) > keys->keys_max || keys_have_aged(keys, &keys->ordinary, 0, kept_ns)))
+        keys_evict_ordinary(keys, time_ns);
+
+    for (;;) {
+        const bool are_few = key_ring_count(&keys->dated) <= keys->keys_max / DATED_SPARE_DIVISOR;
+        if (!keys_have_aged(keys, &keys->dated, 0, are_few ? kept_ns : LOCKSTEP_MILLISECONDS(KEY_DATE_BEHIND_MS)))
+            return;
+        keys_evict_dated(keys);
+    }
 }
 
-bool keys_make_space(struct keys *keys)
+/* A horizon in the future would reject every new key. So evicted keys with a later date are no longer recognized. */
+void keys_rewind(struct keys *keys, uint64_t time_ns)
 {
-    return keys_count(keys) < keys->keys_max || keys_forget_oldest(keys, keys->kept_ns_min);
+    if (keys->retention_ns == 0) return;
+
+    keys->marks.rewound_ms = time_ns / LOCKSTEP_MILLISECONDS(1);
+    keys->marks.rewound_count = key_ring_count(&keys->dated);
+    keys->marks.horizon_ms = MIN(keys->marks.horizon_ms, keys->marks.rewound_ms);
 }
 
-/* Copy the oldest key that the snapshot in progress still lacks into that snapshot. */
-static void keys_write_next(struct keys *keys)
+void keys_set_retention(struct keys *keys, uint64_t retention_ns)
 {
-    memcpy(keys->frozen_to, &key_slot_of(keys, keys->frozen_next++)->key, sizeof(struct key));
-    keys->frozen_to += sizeof(struct key);
+    lk_assert(retention_ns <= KEYS_KEPT_NS);
+
+    keys->retention_ns = retention_ns;
+    keys_release_ordinary(keys);
 }
 
-/* Append a key to the ring, and add it to its bucket and to the table's hash. The caller has made space. */
-static void keys_put(struct keys *keys, const struct key *key)
+/* --- adding --- */
+
+static enum key_verdict keys_admit_dated(struct keys *keys, uint64_t date_ms)
 {
-    lk_assert(keys_count(keys) < keys->keys_max);
+    if (date_ms <= keys->marks.horizon_ms || keys->keys_max == 0) return KEY_TOO_OLD;
 
-    /* If the slot still holds a key that the snapshot in progress needs, write that key out first. */
-    if (keys->frozen_next < keys->frozen_end && keys->frozen_next + keys->keys_max == keys->end) keys_write_next(keys);
-
-    uint64_t *bucket = key_bucket_of(keys, key->id);
-    *key_slot_of(keys, keys->end) = (struct key_slot){*key, *bucket};
-    *bucket = keys->end++;
-
-    XXH128_hash_t hash = XXH3_128bits(key, sizeof *key);
-    keys->hash.low += hash.low64;
-    keys->hash.high += hash.high64;
+    if (key_ring_count(&keys->dated) == keys->dated.capacity) keys_evict_dated(keys);
+    return KEY_ADMITTED;
 }
 
-void keys_add(struct keys *keys, struct key key)
+static enum key_verdict keys_admit_ordinary(struct keys *keys, const char *client, uint64_t time_ns)
 {
+    /* The queue grows beyond keys_max only for keys within the retention. */
+    const bool is_crowded = key_ring_count(&keys->ordinary) >= keys->keys_max;
+    const bool may_evict = keys->marks.evictable_count > 0;
+    enum key_verdict verdict = is_crowded && !may_evict ? KEY_SHARE_USED : KEY_ADMITTED;
+
+    if (keys->retention_ns != 0) {
+        keys->admitted_tag |= (uint32_t)XXH3_64bits(client, strlen(client)) & ~KEY_TAG_HAS_DATE;
+        verdict = keys_judge_share(keys, keys->admitted_tag);
+    }
+
+    if (verdict != KEY_SHARE_USED && is_crowded && may_evict) keys_evict_ordinary(keys, time_ns);
+    return verdict;
+}
+
+enum key_verdict keys_admit(struct keys *keys, struct key_id id, const char *client, uint64_t time_ns)
+{
+    const bool has_date = key_seq_is_dated(id.seq) && keys->retention_ns != 0;
+    const uint64_t date_ms = id.seq >> KEY_DATE_SHIFT;
+    keys->admitted_id = id;
+    keys->admitted_tag = 0;
+    if (has_date && date_ms <= time_ns / LOCKSTEP_MILLISECONDS(1) + KEY_DATE_AHEAD_MS)
+        return keys_admit_dated(keys, date_ms);
+
+    /* A date in the future does not count, or else one client could move the horizon beyond everybody's keys. */
+    keys->admitted_id.seq |= 1;
+    if (has_date) keys->admitted_tag = KEY_TAG_HAS_DATE;
+    return keys_admit_ordinary(keys, client, time_ns);
+}
+
+struct key_id keys_add(struct keys *keys, struct key key)
+{
+    lk_assert(key.id.session == keys->admitted_id.session);
+    key.id = keys->admitted_id;
     key.added_ns = keys->clock_ns;
-    keys_put(keys, &key);
+
+    const bool is_dated = key_seq_is_dated(key.id.seq);
+    key_ring_push(is_dated ? &keys->dated : &keys->ordinary, &key, keys->admitted_tag);
+    if (!is_dated) keys_tally_add(keys, keys->admitted_tag, 1);
+    return key.id;
 }
 
 /* --- the state as bytes --- */
 
-uint64_t keys_state_bytes(uint32_t count)
+uint32_t keys_state_version(const struct keys *keys)
 {
-    return sizeof(struct keys_header) + count * sizeof(struct key);
+    return keys->retention_ns != 0 ? SESSIONS_VERSION : SESSIONS_VERSION_BEFORE;
+}
+
+static uint64_t keys_layout_bytes(uint32_t version, uint64_t ordinary_count, uint64_t dated_count)
+{
+    if (version < SESSIONS_VERSION) return sizeof(struct keys_header) + ordinary_count * KEY_RECORD_BYTES;
+
+    return sizeof(struct keys_header) + sizeof(struct keys_marks) + ordinary_count * KEY_RECORD_BYTES_TAGGED +
+           dated_count * KEY_RECORD_BYTES;
+}
+
+uint64_t keys_state_bytes(const struct keys *keys)
+{
+    return keys_layout_bytes(keys_state_version(keys), key_ring_count(&keys->ordinary), key_ring_count(&keys->dated));
+}
+
+uint64_t keys_state_bytes_max(uint32_t keys_max)
+{
+    return keys_layout_bytes(SESSIONS_VERSION, 2 * (uint64_t)keys_max, keys_max);
 }
 
 void keys_freeze(struct keys *keys, uint8_t *to)
 {
-    const struct keys_header header = {keys_count(keys), keys->clock_ns};
-    memcpy(to, &header, sizeof header);
+    const uint32_t version = keys_state_version(keys);
+    const bool has_marks = version == SESSIONS_VERSION;
+    const struct keys_header header = {key_ring_count(&keys->ordinary), keys->clock_ns};
+    struct keys_marks marks = keys->marks;
+    marks.dated_count = key_ring_count(&keys->dated);
+    lk_assert(has_marks || marks.dated_count == 0);
 
-    keys->frozen_to = to + sizeof header;
-    keys->frozen_next = keys->first;
-    keys->frozen_end = keys->end;
+    memcpy(to, &header, sizeof header);
+    if (has_marks) memcpy(to + sizeof header, &marks, sizeof marks);
+
+    key_ring_freeze(&keys->ordinary, to + keys_layout_bytes(version, 0, 0),
+                    has_marks ? KEY_RECORD_BYTES_TAGGED : KEY_RECORD_BYTES);
+    key_ring_freeze(&keys->dated, to + keys_layout_bytes(version, header.count, 0), KEY_RECORD_BYTES);
 }
 
 bool keys_freeze_step(struct keys *keys, uint64_t *bytes)
 {
-    for (; keys->frozen_next < keys->frozen_end; *bytes -= sizeof(struct key)) {
-        if (*bytes < sizeof(struct key)) return false;
-        keys_write_next(keys);
+    return key_ring_freeze_step(&keys->ordinary, bytes) && key_ring_freeze_step(&keys->dated, bytes);
+}
+
+static bool keys_read_ring(struct keys *keys, struct key_ring *ring, const uint8_t *from, uint64_t count,
+                           uint32_t record_bytes)
+{
+    /* Keys are stored oldest first, so positions must increase and ages must not. */
+    uint64_t age_ns_max = MAX(KEYS_KEPT_NS, keys->kept_ns_min) - 1;
+    log_position previous = 0;
+    for (uint64_t i = 0; i < count; i++) {
+        struct key_slot slot = {0};
+        memcpy(&slot, from + i * record_bytes, record_bytes);
+
+        const struct key *key = &slot.key;
+        const uint64_t age_ns = keys->clock_ns - key->added_ns;
+        if (!session_is_key(key->id.session) || key_seq_is_dated(key->id.seq) != (ring == &keys->dated)) return false;
+        if (keys_find(keys, key->id) != NULL || key->position <= previous || age_ns > age_ns_max) return false;
+        if (key->code < 0 && key->code != LOCKSTEP_ESKIPPED) return false;
+
+        key_ring_push(ring, key, slot.tag);
+        previous = key->position;
+        age_ns_max = age_ns;
     }
     return true;
 }
 
-int keys_read(struct keys *keys, const uint8_t *from, uint64_t bytes)
+uint64_t keys_read(struct keys *keys, uint32_t version, const uint8_t *from, uint64_t bytes)
 {
+    const bool has_marks = version == SESSIONS_VERSION;
     struct keys_header header;
+    struct keys_marks marks = {0};
     lk_assert(keys_count(keys) == 0);
 
-    if (bytes < sizeof header) return LOCKSTEP_ECORRUPT;
+    if (version != keys_state_version(keys) || bytes < keys_layout_bytes(version, 0, 0)) return 0;
     memcpy(&header, from, sizeof header);
-    if (header.count > keys->keys_max || bytes < keys_state_bytes((uint32_t)header.count)) return LOCKSTEP_ECORRUPT;
+    if (has_marks) memcpy(&marks, from + sizeof header, sizeof marks);
+
+    if (header.count > (has_marks ? keys->ordinary.capacity : keys->keys_max)) return 0;
+    if (marks.dated_count > keys->dated.capacity || marks.rewound_count > marks.dated_count) return 0;
+    const uint64_t total_bytes = keys_layout_bytes(version, header.count, marks.dated_count);
+    if (marks.evictable_count > header.count || bytes < total_bytes) return 0;
+
     keys->clock_ns = header.clock_ns;
+    keys->marks = marks;
+    if (!keys_read_ring(keys, &keys->ordinary, from + keys_layout_bytes(version, 0, 0), header.count,
+                        has_marks ? KEY_RECORD_BYTES_TAGGED : KEY_RECORD_BYTES) ||
+        !keys_read_ring(keys, &keys->dated, from + keys_layout_bytes(version, header.count, 0), marks.dated_count,
+                        KEY_RECORD_BYTES))
+        return 0;
 
-    /* Keys are stored oldest first, so positions must increase and ages must not. */
-    uint64_t age_ns_max = keys->kept_ns - 1;
-    log_position previous = 0;
-    for (uint32_t i = 0; i < header.count; i++) {
-        struct key key;
-        memcpy(&key, from + keys_state_bytes(i), sizeof key);
-        uint64_t age_ns = keys->clock_ns - key.added_ns;
-        if (!session_is_key(key.id.session) || keys_find(keys, key.id) != NULL || key.position <= previous ||
-            age_ns > age_ns_max || (key.code < 0 && key.code != LOCKSTEP_ESKIPPED))
-            return LOCKSTEP_ECORRUPT;
-
-        keys_put(keys, &key);
-        previous = key.position;
-        age_ns_max = age_ns;
-    }
-
-    return 0;
+    for (uint32_t i = marks.evictable_count; i < header.count; i++)
+        keys_tally_add(keys, key_ring_at(&keys->ordinary, i)->tag, 1);
+    keys_release_ordinary(keys);
+    return total_bytes;
 }
 
 void keys_clear(struct keys *keys)
 {
-    while (keys_forget_oldest(keys, 0)) continue;
+    while (key_ring_count(&keys->ordinary) > 0) key_ring_pop(&keys->ordinary);
+    while (key_ring_count(&keys->dated) > 0) key_ring_pop(&keys->dated);
+    memset(keys->tallies, 0, TALLIES * sizeof *keys->tallies);
+    keys->marks = (struct keys_marks){0};
     keys->clock_ns = 0;
 }

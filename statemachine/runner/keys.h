@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* keys.h - remembers the idempotency keys of applied commands, from the oldest to the newest.
+/* keys.h - remembers the idempotency keys of applied commands, and decides whether a new key may be added.
  * This is replicated state, and part of the sessions: sessions.c calls the table, and keeps the replies.
- * Thread: the state machine thread. Rule, defined in README.md: E11 once-by-key. */
+ * Thread: the state machine thread. Rules, defined in README.md: E11 once-by-key; E12 horizon. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_KEYS_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_KEYS_H
 
@@ -10,76 +10,72 @@
 
 #include "base/ids.h"
 #include "lockstep/machine.h"
+#include "statemachine/runner/key_id.h"
+#include "statemachine/runner/key_ring.h"
 
-#define KEYS_KEPT_NS UINT64_C(3600000000000)
-enum { KEYS_MAX = 1 << 24, KEY_TEXT_BYTES_MAX = 128 };
+enum { KEYS_MAX = 1 << 24 };
 
-/* A key in a command, in place of a session's id and a seq. */
-struct key_id {
-    uint64_t session, seq;
-};
-
-/* Whether a command with this session has a key. No session's id has bit 63 (E1). */
-static inline bool session_is_key(uint64_t session)
-{
-    return session >> 63 != 0;
-}
-
-/* The id of a client's key: 126 bits of a SHA-256. Its seq is never 0. Any thread.
- * client      the name as in a command; NULL or "" = no name
- * text_bytes  at most KEY_TEXT_BYTES_MAX */
-struct key_id key_id_of(const char *client, const void *text, size_t text_bytes);
-
-/* A hash of the payload of a service's command, which is a path, a zero and a message. The order of the fields does
- * not count, nor that of the entries of a map. Any thread. O(bytes) */
-uint64_t key_call_hash(const uint8_t *payload, size_t bytes);
-
-/* A key, in the table and in a snapshot. */
-struct key {
-    struct key_id id;
-    log_position position; /* of the command that was applied */
-    uint64_t added_ns;     /* on the table's clock; set by keys_add() */
-    uint32_t request_hash;
-    int32_t code; /* of the answer; or LOCKSTEP_ESKIPPED */
+enum key_verdict {
+    KEY_SHARE_NEAR, /* admitted, but the client has used half of its share */
+    KEY_SHARE_USED, /* rejected: the client has used its share of ordinary keys */
+    KEY_TOO_OLD,    /* rejected: a key with this date may have been forgotten */
+    KEY_ADMITTED,
 };
 
 struct keys;
 
-/* keys_max     0 to KEYS_MAX
- * kept_ns_min  no younger key is forgotten
+/* keys_max     0 to KEYS_MAX: the most dated keys, and the most ordinary keys that one client may hold
+ * kept_ns_min  no younger ordinary key is forgotten, whatever the retention
  * hash_key     as for sessions_open()
- * NULL = no memory. Allocates up to 64 bytes for each key. The system provides each page on first use. */
+ * NULL = no memory. Maps up to 192 bytes for each of keys_max. The system provides each page on first use. */
 struct keys *keys_open(uint32_t keys_max, uint64_t kept_ns_min, uint64_t hash_key);
 void keys_close(struct keys *keys); /* accepts NULL */
 
-/* Advance the table's clock, and forget the keys that are then too old. */
-void keys_pass_time(struct keys *keys, uint64_t passed_ns);
+/* Adopt the retention of the cluster's configuration. While it is 0, the table works as in version 0.5: it has no
+ * dated keys and no shares, and holds keys_max keys. A longer retention does not cover keys that have outlived the
+ * previous one. */
+void keys_set_retention(struct keys *keys, uint64_t retention_ns);
+/* For how long a new ordinary key is guaranteed; 0 = the configuration has no retention. */
+uint64_t keys_retention_ns(const struct keys *keys);
+
+/* Advance the table's clock, and forget the keys that are then too old. time_ns: log time, as in all functions. */
+void keys_pass_time(struct keys *keys, uint64_t passed_ns, uint64_t time_ns);
+/* Log time has moved back to time_ns. */
+void keys_rewind(struct keys *keys, uint64_t time_ns);
 
 /* NULL = the table lacks this key. Valid until the table changes. O(1) */
 const struct key *keys_find(const struct keys *keys, struct key_id id);
 
-/* Make space for one key: a full table forgets its oldest. false = that key is too young. */
-bool keys_make_space(struct keys *keys);
+/* Decide about a key that the table lacks, and make space for it. client: the name as in a command. */
+enum key_verdict keys_admit(struct keys *keys, struct key_id id, const char *client, uint64_t time_ns);
 
-/* Add a key that the table lacks, after keys_make_space(). Positions must rise. */
-void keys_add(struct keys *keys, struct key key);
+/* Add the key that was admitted last, with the other members of `key`. Positions must rise. Returns the id under which
+ * the key is stored. */
+struct key_id keys_add(struct keys *keys, struct key key);
+
+/* The table has every key that was added less than this long ago. */
+uint64_t keys_window_ns(const struct keys *keys);
 
 uint32_t keys_count(const struct keys *keys);
 
-/* The position of the oldest key; UINT64_MAX = there is none. The table has the key of every later command. */
-log_position keys_first_position(const struct keys *keys);
-struct lockstep_hash keys_hash(const struct keys *keys); /* O(1). Zero if there is no key. */
+/* The position of the oldest dated or ordinary key; UINT64_MAX = there is none. The table has every later key of that
+ * kind. */
+log_position keys_first_position(const struct keys *keys, bool is_dated);
+struct lockstep_hash keys_hash(const struct keys *keys); /* O(1). Zero if there never was a key. */
 
-/* The size of a table with `count` keys as bytes. */
-uint64_t keys_state_bytes(uint32_t count);
+/* The layout and the size of the current state as bytes, and the largest size of any state. */
+uint32_t keys_state_version(const struct keys *keys);
+uint64_t keys_state_bytes(const struct keys *keys);
+uint64_t keys_state_bytes_max(uint32_t keys_max);
 
 /* Begin to write the current state to `to`, while the table continues to change. Then call keys_freeze_step() until
  * it returns true. A step writes at most *bytes, and subtracts what it has written. */
 void keys_freeze(struct keys *keys, uint8_t *to);
 bool keys_freeze_step(struct keys *keys, uint64_t *bytes);
 
-/* Fill an empty table from the beginning of such bytes. ECORRUPT: call keys_clear(). */
-int keys_read(struct keys *keys, const uint8_t *from, uint64_t bytes);
+/* Fill an empty table from the beginning of such bytes. Returns how many bytes were read. 0 = they are corrupt: call
+ * keys_clear(). */
+uint64_t keys_read(struct keys *keys, uint32_t version, const uint8_t *from, uint64_t bytes);
 void keys_clear(struct keys *keys);
 
 #endif

@@ -68,6 +68,11 @@ static int machine_shows_faults(void *context)
     return ((struct runner *)context)->setup.shows_faults;
 }
 
+static uint64_t machine_key_retention_ns(void *context)
+{
+    return sessions_key_retention_ns(((struct runner *)context)->sessions);
+}
+
 struct lockstep_hash runner_state_hash(struct runner *runner)
 {
     if (runner->table.hash == NULL) return (struct lockstep_hash){0, 0};
@@ -338,6 +343,13 @@ static void answer_command(struct runner *runner, const struct reply *answer)
     runner_events_add_command(runner, answer);
 }
 
+static void command_report_key(struct runner *runner, enum key_verdict verdict)
+{
+    const struct lockstep_command *command = &runner->run.command;
+    if (verdict != KEY_ADMITTED)
+        key_alerts_raise(&runner->board->key_alerts, verdict, command->client, command->time_ns);
+}
+
 /* Look the current command's idempotency key up in the session table. Returns true if the key is new and the table
  * has space for it. Otherwise *ret is the original answer or an error (E11). */
 static bool command_admit_key(struct runner *runner, struct reply *ret)
@@ -352,12 +364,16 @@ static bool command_admit_key(struct runner *runner, struct reply *ret)
         command->kind == COMMAND_CALL ||
         (command->kind == COMMAND_SKIPPED && command->payload_bytes > 0 && *(const char *)command->payload == '/' &&
          memchr(command->payload, 0, command->payload_bytes) != NULL);
-    if (!is_call) return sessions_judge_key(runner->sessions, id, command->payload, command->payload_bytes, ret);
 
     /* Protobuf encoding is not canonical, so a retry may order its fields differently. Compare calls by a hash that
      * ignores the order. */
-    const uint64_t hash = key_call_hash(command->payload, command->payload_bytes);
-    return sessions_judge_key(runner->sessions, id, &hash, sizeof hash, ret);
+    const uint64_t hash = is_call ? key_call_hash(command->payload, command->payload_bytes) : 0;
+    const struct slice request =
+        is_call ? slice_of_bytes(&hash, sizeof hash) : slice_of_bytes(command->payload, command->payload_bytes);
+    const bool is_new = sessions_judge_key(runner->sessions, id, command->client, request.data, request.size, ret);
+
+    command_report_key(runner, sessions_key_verdict(runner->sessions));
+    return is_new;
 }
 
 /* Implements lockstep_replies.answer during apply(). The answer is stored for retries and mixed into the reply hash,
@@ -495,8 +511,18 @@ static bool command_has_new_key(struct runner *runner, const struct lockstep_com
 
     /* Let the session table decide if the runtime keeps no key for this command. The table also decides if it
      * already has the key, for example because an earlier copy was skipped and never reached the runtime. */
-    if (key != RUNTIME_KEY_NEW || sessions_have_key(runner->sessions, (struct key_id){command->session, command->seq}))
+    if (key == RUNTIME_KEY_NOT_KEPT ||
+        sessions_have_key(runner->sessions, (struct key_id){command->session, command->seq}))
         return command_admit_key(runner, ret);
+
+    if (key == RUNTIME_KEY_SHARE_NEAR) command_report_key(runner, KEY_SHARE_NEAR);
+    if (key == RUNTIME_KEY_SHARE_USED || key == RUNTIME_KEY_TOO_OLD) {
+        static const uint64_t window_ns = LOCKSTEP_MINUTES(1);
+        const enum key_verdict verdict = key == RUNTIME_KEY_TOO_OLD ? KEY_TOO_OLD : KEY_SHARE_USED;
+        command_report_key(runner, verdict);
+        *ret = sessions_key_rejection(verdict, &window_ns);
+        return false;
+    }
 
     /* The runtime will record the key when it applies the command. A skipped command never reaches the runtime, so
      * the sessions keep that key if they have space. */
@@ -908,7 +934,8 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
                                               .should_return = runner_readers_should_return,
                                               .bootstrap_ns = machine_bootstrap_ns,
                                               .query_nonce = machine_query_nonce,
-                                              .shows_faults = machine_shows_faults};
+                                              .shows_faults = machine_shows_faults,
+                                              .key_retention_ns = machine_key_retention_ns};
     runner_profile_open(runner);
 
     int rc = sessions_open(&runner->setup.sessions, XXH3_64bits(constants->secret, sizeof constants->secret),
@@ -919,6 +946,7 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
         return rc;
     }
 
+    sessions_set_key_retention(runner->sessions, LOCKSTEP_SECONDS(runner->setup.key_retention_s));
     if (runner->map != NULL) runner->services.map = map_interface(runner->map);
     *ret = runner;
     return 0;

@@ -96,13 +96,13 @@ uint64_t sessions_freeze_bytes(const struct sessions *sessions)
     enum { SPARE_BYTES = 64 << 10 }; /* for the small allocations */
     return sessions->used * (sizeof(struct session) + sizeof(struct state_session)) +
            (sessions->bucket_mask + UINT64_C(1)) * sizeof *sessions->buckets + (sessions->end - sessions->first) +
-           keys_state_bytes(keys_count(sessions->keys)) + SPARE_BYTES;
+           keys_state_bytes(sessions->keys) + SPARE_BYTES;
 }
 
 uint64_t sessions_state_bytes_max(const struct session_limits *limits)
 {
     return sizeof(struct state_header) + limits->sessions_max * sizeof(struct state_session) +
-           keys_state_bytes(limits->keys_max) + limits->replies_bytes;
+           keys_state_bytes_max(limits->keys_max) + limits->replies_bytes;
 }
 
 int sessions_freeze(struct sessions *sessions)
@@ -113,7 +113,7 @@ int sessions_freeze(struct sessions *sessions)
 
     struct state_header header = {
         .magic = STATE_MAGIC,
-        .version = FORMAT_WRITTEN(SESSIONS, FORMAT_LEVEL_MIN),
+        .version = keys_state_version(sessions->keys),
         .window = sessions->limits.window,
         .sessions_max = sessions->limits.sessions_max,
         .replies_bytes = sessions->limits.replies_bytes,
@@ -127,7 +127,7 @@ int sessions_freeze(struct sessions *sessions)
     };
 
     uint64_t sessions_bytes = sizeof header + header.count * sizeof(struct state_session);
-    uint64_t keys_bytes = keys_state_bytes(keys_count(sessions->keys));
+    uint64_t keys_bytes = keys_state_bytes(sessions->keys);
     /* Allocate as if every reply in the ring were needed. Pages that are never written take no physical memory. */
     frozen->bytes = malloc(sessions_bytes + keys_bytes + (sessions->end - sessions->first));
     if (!frozen_array_open(&frozen->slots, sessions->slots, sizeof *sessions->slots, sessions->used) ||
@@ -140,7 +140,8 @@ int sessions_freeze(struct sessions *sessions)
     memcpy(frozen->bytes, &header, sizeof header);
     frozen->session_to = frozen->bytes + sizeof header;
     keys_freeze(sessions->keys, frozen->bytes + sessions_bytes);
-    frozen->keys_from = keys_first_position(sessions->keys);
+    frozen->ordinary_from = keys_first_position(sessions->keys, false);
+    frozen->dated_from = keys_first_position(sessions->keys, true);
     frozen->reply_to = frozen->bytes + sessions_bytes + keys_bytes;
     frozen->slot = sessions->oldest;
     frozen->next = sessions->first;
@@ -167,7 +168,9 @@ static const struct session *frozen_find(const struct sessions *s, const struct 
 /* Whether a client could ask for this reply in the frozen state. */
 static bool frozen_needs(const struct sessions *s, const struct frozen_table *frozen, const struct kept_reply *reply)
 {
-    if (session_is_key(reply->session)) return reply->position >= frozen->keys_from;
+    if (session_is_key(reply->session))
+        return reply->position >= (key_seq_is_dated(reply->seq) ? frozen->dated_from : frozen->ordinary_from);
+
     const struct session *session = frozen_find(s, frozen, reply->session);
     return session != NULL && !is_below_window(s, session, reply->seq + reply->more);
 }
@@ -298,7 +301,8 @@ static bool reply_is_known(const struct sessions *s, const struct kept_reply *re
 {
     if (session_is_key(reply->session)) {
         const struct key *key = keys_find(s->keys, (struct key_id){reply->session, reply->seq});
-        return key != NULL && key->position == reply->position && key->code == reply->code && reply->more == 0;
+        return key != NULL && key->id.seq == reply->seq && key->position == reply->position &&
+               key->code == reply->code && reply->more == 0;
     }
 
     uint32_t slot = session_slot_of(s, reply->session);
@@ -376,9 +380,10 @@ int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes
         bytes -= sizeof(struct state_session);
     }
 
-    if (keys_read(sessions->keys, from, bytes) != 0) goto corrupt;
-    from += keys_state_bytes(keys_count(sessions->keys));
-    bytes -= keys_state_bytes(keys_count(sessions->keys));
+    const uint64_t keys_bytes = keys_read(sessions->keys, header.version, from, bytes);
+    if (keys_bytes == 0) goto corrupt;
+    from += keys_bytes;
+    bytes -= keys_bytes;
 
     for (uint64_t i = 0; i < header.reply_count; i++) {
         uint64_t took = reply_read(sessions, from, bytes, header.end);

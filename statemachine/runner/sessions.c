@@ -343,12 +343,13 @@ static void sessions_rewind(struct sessions *s, uint64_t time_ns)
         s->slots[slot].touched_ns = time_ns;
     }
     s->floor_ns = time_ns;
+    keys_rewind(s->keys, time_ns);
 }
 
 void sessions_entry(struct sessions *sessions, bool touches_all, uint64_t time_ns)
 {
     /* Keys do not age during an outage, because no client could retry then. */
-    if (time_ns > sessions->now_ns && !touches_all) keys_pass_time(sessions->keys, time_ns - sessions->now_ns);
+    if (time_ns > sessions->now_ns && !touches_all) keys_pass_time(sessions->keys, time_ns - sessions->now_ns, time_ns);
     if (time_ns < sessions->now_ns) sessions_rewind(sessions, time_ns);
     sessions->now_ns = time_ns;
 
@@ -464,23 +465,52 @@ bool sessions_judge(struct sessions *sessions, uint64_t session, const char *cli
     return is_new;
 }
 
-bool sessions_judge_key(struct sessions *sessions, struct key_id id, const void *request, size_t request_bytes,
-                        struct reply *ret)
+struct reply sessions_key_rejection(enum key_verdict verdict, const uint64_t *window_ns)
+{
+    if (verdict == KEY_SHARE_USED) return (struct reply){.error = LOCKSTEP_EFULL, .code = SESSIONS_CODE_KEY};
+
+    return (struct reply){.error = LOCKSTEP_EWINDOW,
+                          .code = SESSIONS_CODE_KEY,
+                          .body = (const uint8_t *)window_ns,
+                          .body_bytes = sizeof *window_ns};
+}
+
+bool sessions_judge_key(struct sessions *sessions, struct key_id id, const char *client, const void *request,
+                        size_t request_bytes, struct reply *ret)
 {
     const struct key *key = keys_find(sessions->keys, id);
     sessions->request_hash = (uint32_t)XXH3_64bits(request, request_bytes);
-    if (key == NULL && keys_make_space(sessions->keys)) return true;
+    sessions->key_verdict = key == NULL ? keys_admit(sessions->keys, id, client, sessions->now_ns) : KEY_ADMITTED;
 
-    /* Reject the command if the table is full, because a retry could not be recognized. Also reject a key that is
-     * reused for a different request, which would otherwise get the answer to the first request. */
-    if (key == NULL || key->request_hash != sessions->request_hash) {
-        *ret = (struct reply){.error = key == NULL ? LOCKSTEP_EFULL : LOCKSTEP_EINVAL, .code = SESSIONS_CODE_KEY};
-    } else if (!reply_find(sessions, id.session, id.seq, ret) || ret->position != key->position) {
+    if (key == NULL) {
+        if (sessions->key_verdict == KEY_ADMITTED || sessions->key_verdict == KEY_SHARE_NEAR) return true;
+
+        sessions->key_window_ns = keys_window_ns(sessions->keys);
+        *ret = sessions_key_rejection(sessions->key_verdict, &sessions->key_window_ns);
+    } else if (key->request_hash != sessions->request_hash) {
+        /* The key is reused for a different request, which must not get the answer to the first request. */
+        *ret = (struct reply){.error = LOCKSTEP_EINVAL, .code = SESSIONS_CODE_KEY};
+    } else if (!reply_find(sessions, key->id.session, key->id.seq, ret) || ret->position != key->position) {
         /* A reply with another position is from an earlier use of the key, which was forgotten. */
         *ret = key->code < 0 ? (struct reply){.error = LOCKSTEP_ESKIPPED}
                              : (struct reply){.error = LOCKSTEP_EREPLIED, .code = key->code, .position = key->position};
     }
     return false;
+}
+
+enum key_verdict sessions_key_verdict(const struct sessions *sessions)
+{
+    return sessions->key_verdict;
+}
+
+void sessions_set_key_retention(struct sessions *sessions, uint64_t retention_ns)
+{
+    keys_set_retention(sessions->keys, retention_ns);
+}
+
+uint64_t sessions_key_retention_ns(const struct sessions *sessions)
+{
+    return keys_retention_ns(sessions->keys);
 }
 
 bool sessions_have_key(const struct sessions *sessions, struct key_id id)
@@ -497,10 +527,9 @@ void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq
 
     int32_t code = answer->error != 0 ? answer->error : answer->code;
     if (session_is_key(session)) {
-        keys_add(sessions->keys, (struct key){.id = {session, seq},
-                                              .position = answer->position,
-                                              .request_hash = sessions->request_hash,
-                                              .code = code});
+        const struct key key = {
+            .id = {session, seq}, .position = answer->position, .request_hash = sessions->request_hash, .code = code};
+        seq = keys_add(sessions->keys, key).seq;
     } else if (answer->error != 0) { /* sessions_judge() has called slot_preserve() */
         struct session *known = &sessions->slots[session_slot_of(sessions, session)];
         known->skipped[seq % SESSIONS_WINDOW_MAX / 64] |= UINT64_C(1) << (seq % 64);

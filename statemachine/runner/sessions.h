@@ -28,7 +28,7 @@ enum {
     SESSIONS_MAX = 1 << 20,
     SESSIONS_REPLIES_BYTES_MIN = 4096,
     SESSIONS_CODE_QUOTA = 1, /* the code beside EFULL if the owner has reached its quota */
-    SESSIONS_CODE_KEY = 2,   /* the code beside EFULL or EINVAL from sessions_judge_key() */
+    SESSIONS_CODE_KEY = 2,   /* the code beside EFULL, EWINDOW or EINVAL from sessions_judge_key() */
 };
 
 /* These limits must be the same on all replicas, because they decide which commands are applied. */
@@ -59,7 +59,7 @@ static inline uint64_t session_id(uint64_t cluster_id, log_position position)
 /* hash_key  a secret, so that no client can choose ids or seqs that share a bucket (H12). No result depends on it.
  * Errors  EINVAL: a limit is out of range; ENOMEM.
  * Allocates memory for sessions_max sessions and replies_bytes of replies, with their hash buckets: 98 MiB for
- * 65,536 sessions and 64 MiB; and 56 MiB for 1,048,576 keys. The system provides each page on first use. */
+ * 65,536 sessions and 64 MiB; and 168 MiB for a keys_max of 1,048,576. The system provides each page on first use. */
 int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct sessions **ret);
 void sessions_close(struct sessions *sessions); /* accepts NULL */
 
@@ -87,16 +87,25 @@ bool sessions_judge(struct sessions *sessions, uint64_t session, const char *cli
 
 /* The same for a command with session_is_key(). The errors in *ret:
  * EINVAL    the key belongs to another request
- * EFULL     the table of keys is full
+ * EFULL     the client has used its share of ordinary keys
+ * EWINDOW   the key's date is too old (E12); the body is keys_window_ns(), in 8 bytes
  * EREPLIED  as above, but with the first copy's position and code
  * ESKIPPED  as above */
-bool sessions_judge_key(struct sessions *sessions, struct key_id id, const void *request, size_t request_bytes,
-                        struct reply *ret);
+bool sessions_judge_key(struct sessions *sessions, struct key_id id, const char *client, const void *request,
+                        size_t request_bytes, struct reply *ret);
+/* The verdict about the key that was judged last; KEY_ADMITTED if the table had that key. */
+enum key_verdict sessions_key_verdict(const struct sessions *sessions);
+/* The answer to a command whose key is rejected. window_ns must stay valid for as long as the answer. */
+struct reply sessions_key_rejection(enum key_verdict verdict, const uint64_t *window_ns);
 bool sessions_have_key(const struct sessions *sessions, struct key_id id);
 
 /* Keep the state machine's answer to the command that one of these has just accepted. answer->error must be 0 or
  * ESKIPPED. The reply is copied. Session 0: nothing is kept, but a skipped command is counted. */
 void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer);
+
+/* See keys_set_retention() and keys_retention_ns(). Set the retention of a snapshot before sessions_read(). */
+void sessions_set_key_retention(struct sessions *sessions, uint64_t retention_ns);
+uint64_t sessions_key_retention_ns(const struct sessions *sessions);
 
 /* How many commands were skipped since the first entry of the log (X7). Repetitions do not count. */
 uint64_t sessions_skipped_count(const struct sessions *sessions);

@@ -81,7 +81,7 @@ struct frozen_table {
     uint8_t last_more;  /* `more` of the last reply, which later commands may raise */
     uint64_t reply_count;
     uint64_t needless_end;                  /* the offset of the first needed reply, or `end` */
-    log_position keys_from;                 /* replies to keys before this position are no longer needed */
+    log_position ordinary_from, dated_from; /* replies to such keys before this position are no longer needed */
     uint8_t *bytes, *session_to, *reply_to; /* the output, and the write positions of its two parts */
 };
 
@@ -110,7 +110,10 @@ struct sessions {
     uint32_t *tally_buckets;
     uint32_t tallies_used, tally_free;
     struct keys *keys;
-    uint32_t request_hash; /* of the command that sessions_judge_key() saw last */
+    /* About the command that sessions_judge_key() saw last: */
+    uint32_t request_hash;
+    enum key_verdict key_verdict;
+    uint64_t key_window_ns;
 };
 
 /* The last step of splitmix64. */

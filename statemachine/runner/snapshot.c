@@ -117,6 +117,11 @@ static int apply_configuration(struct runner *runner, raft_index index, const ui
     if (configuration.cluster_id != runner->cluster_id) sessions_end_all(runner->sessions);
     runner->cluster_id = configuration.cluster_id;
     runner->format_level = configuration.format_level;
+
+    const uint64_t retention_ns = sessions_key_retention_ns(runner->sessions);
+    sessions_set_key_retention(runner->sessions, LOCKSTEP_SECONDS(configuration.key_retention_s));
+    if (sessions_key_retention_ns(runner->sessions) != retention_ns) key_alerts_clear(&runner->board->key_alerts);
+
     runner->configuration.index = index;
     runner->configuration.count = count;
     memcpy(runner->configuration.bytes, body, count);

@@ -5,6 +5,7 @@
  * several plugins. Each is named by the SHA-256 of its content, so a file can be verified by its name alone. */
 #include "storage/directory/version_file.h"
 
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -63,10 +64,21 @@ const char *version_needs_too_old(const struct version_needs *needs, uint32_t fo
     return NULL;
 }
 
+/* With EVP_sha256(), OpenSSL would look the algorithm up for each digest, and so for each idempotency key. */
+static EVP_MD *version_sha256;
+
+static void version_fetch_sha256(void)
+{
+    version_sha256 = EVP_MD_fetch(NULL, "SHA256", NULL);
+}
+
 struct version_id version_id_of(const void *bytes, size_t count)
 {
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, version_fetch_sha256);
+
     struct version_id id;
-    int done = EVP_Digest(bytes, count, id.sha256, NULL, EVP_sha256(), NULL);
+    int done = EVP_Digest(bytes, count, id.sha256, NULL, version_sha256, NULL);
     lk_assert(done == 1);
     return id;
 }

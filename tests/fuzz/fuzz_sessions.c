@@ -20,7 +20,7 @@ static bool judge(struct sessions *sessions, uint64_t *session, uint64_t seq, st
     if (seq % 2 == 0) return sessions_judge(sessions, *session, "ann", seq, ret);
     uint8_t request = (uint8_t)(*session % 2);
     *session = UINT64_C(1) << 63;
-    return sessions_judge_key(sessions, (struct key_id){*session, seq}, &request, 1, ret);
+    return sessions_judge_key(sessions, (struct key_id){*session, seq}, "ann", &request, 1, ret);
 }
 
 static void happen(struct sessions *sessions, const uint8_t *bytes, size_t count)

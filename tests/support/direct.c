@@ -55,6 +55,11 @@ static uint64_t direct_cluster_id(void *context)
     return ((struct direct *)context)->cluster_id;
 }
 
+static uint64_t direct_key_retention_ns(void *context)
+{
+    return ((struct direct *)context)->key_retention_ns;
+}
+
 void direct_open(struct direct *direct, const struct lockstep_machine *table)
 {
     memset(direct, 0, offsetof(struct direct, reply) + 1);
@@ -70,7 +75,8 @@ void direct_open(struct direct *direct, const struct lockstep_machine *table)
                                           .cluster_id = direct_cluster_id,
                                           .definition = table->definition,
                                           .first_quota_bytes = LOCKSTEP_QUOTA_BYTES_DEFAULT,
-                                          .secret = secret};
+                                          .secret = secret,
+                                          .key_retention_ns = direct_key_retention_ns};
     direct->batch = (struct lockstep_batch){.size = sizeof direct->batch, .next = take};
     direct->replies = (struct lockstep_replies){.size = sizeof direct->replies, .answer = answer};
     if (runtime_of(table)->uses_map) {
@@ -191,18 +197,32 @@ static void direct_set_reply(struct direct *direct, int32_t code, struct slice r
 
 int32_t direct_request(struct direct *direct, enum pb_kind kind, struct slice request)
 {
+    char dated[1024];
+    if (kind == KIND_ASK && direct->key_date_ms != 0) {
+        lk_assert(request.size < sizeof dated / 2);
+        char *end = mempcpy(dated, request.data, request.size);
+        request = slice_between(dated, pb_write(end, &(struct pb_ask_request){.key_date_ms = direct->key_date_ms}));
+    }
+
     const struct lockstep_runtime *runtime = runtime_of(direct->table);
     const struct lockstep_command command = {.kind = kind,
                                              .session = direct_session(direct),
                                              .seq = direct->key,
+                                             .client = direct->client != NULL ? direct->client : "",
+                                             .time_ns = direct->time_ns,
                                              .payload = (const uint8_t *)request.data,
                                              .payload_bytes = request.size};
-    struct runtime_answer first;
-    if (pb_method_of(kind) != NULL && pb_method_of(kind)->is_query) {
+    const bool is_query = pb_method_of(kind) != NULL && pb_method_of(kind)->is_query;
+    const bool recalls = !is_query && direct->key != 0 && runtime->recall_key != NULL;
+    struct runtime_answer first = {0};
+    direct->recalled = recalls ? runtime->recall_key(direct->machine, &command, &first) : RUNTIME_KEY_NOT_KEPT;
+
+    if (is_query) {
         direct_query_kind(direct, kind, request.data, request.size);
-    } else if (direct->key != 0 && runtime->recall_key != NULL &&
-               runtime->recall_key(direct->machine, &command, &first) == RUNTIME_KEY_REPEATED) {
+    } else if (direct->recalled == RUNTIME_KEY_REPEATED) {
         direct_set_reply(direct, first.code, slice_of_bytes(first.reply.bytes, first.reply.count));
+    } else if (direct->recalled == RUNTIME_KEY_SHARE_USED || direct->recalled == RUNTIME_KEY_TOO_OLD) {
+        direct_set_reply(direct, 0, slice_of(""));
     } else {
         apply_kind(direct, kind, request.data, request.size);
         lk_assert(direct->answered == 1);

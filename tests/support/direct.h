@@ -25,10 +25,13 @@ struct direct {
     const char *client;                /* of the next commands and queries; NULL = no name */
     uint64_t key;                      /* the idempotency key of the next commands; 0 = none */
     bool is_key_brief;
-    bool checks_work;       /* the next restore is part of a dry run that was not forced */
-    const char *written_by; /* the version that wrote the next snapshot to restore; NULL = the same */
-    char warning[384];      /* from restore(), if checks_work */
-    uint64_t progress;      /* calls of host->progress() */
+    uint64_t key_date_ms;      /* of that key, for an Ask; 0 = none */
+    uint64_t key_retention_ns; /* of the host */
+    int recalled;              /* the enum runtime_key of the last request */
+    bool checks_work;          /* the next restore is part of a dry run that was not forced */
+    const char *written_by;    /* the version that wrote the next snapshot to restore; NULL = the same */
+    char warning[384];         /* from restore(), if checks_work */
+    uint64_t progress;         /* calls of host->progress() */
 
     /* The last answer. */
     enum lockstep_outcome outcome;

@@ -4,6 +4,7 @@
 
 dump_log = executable('dump_log', 'dump_log.c', dependencies: dep_storage)
 in_flight = executable('in_flight', 'in_flight.c', dependencies: dep_cli)
+keyed_load = executable('keyed_load', 'keyed_load.c', dependencies: dep_client)
 propose_lines = executable('propose_lines', 'propose_lines.c', dependencies: dep_client)
 bad_disk = shared_module('bad_disk', 'bad_disk.c', name_prefix: '')
 large_pages = shared_module('large_pages', 'large_pages.c', name_prefix: '')
@@ -76,6 +77,7 @@ system_tests = {
   'journal_dir': ['journal_dir'],
   'json': ['json'],
   'json_output': ['json_output'],
+  'keys': ['keys'],
   'kill_3': ['kill', 'KillsOfThree'],
   'kill_5': ['kill', 'KillsOfFive'],
   'kill_loop': ['kill', 'OneInALoop', 'ThreeInALoop'],
@@ -276,6 +278,7 @@ system_variables = {
 system_depends = [
   system_stubs,
   in_flight,
+  keyed_load,
   propose_lines,
   dump_log,
   bad_disk,

@@ -151,6 +151,7 @@ SUCCEEDING = """
     machine calls
     machine skip --list
     cluster finalize-upgrade
+    cluster key-retention 20m
     support bundle
     backup create --to full.backup
     backup verify full.backup

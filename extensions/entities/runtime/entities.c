@@ -47,6 +47,7 @@ static int32_t entities_ask(struct entities *e, const struct pb_ask_request *req
     const bool is_control = request->message.size > 0 && request->message.data[0] == '.';
     envelope_begin(&envelope, is_control ? ENVELOPE_CONTROL : LOCKSTEP_MESSAGE, NULL);
     envelope.is_request = true;
+    e->key_date_ms = request->key_date_ms;
 
     /* The errors in this paragraph store no idempotency key. In particular, a redirected message must still be
      * accepted if its bucket moves here later (SH8). */

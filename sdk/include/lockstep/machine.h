@@ -258,6 +258,10 @@ struct lockstep_host {
      *               `throw`; or aborts the process, if an allocation has failed */
     void (*record_stack)(void *context);
     int (*run_traced)(void *context, int (*function)(void *argument), void *argument);
+
+    /* Since 0.6. For a runtime that keeps idempotency keys itself: how long the cluster guarantees a client's own key.
+     * All replicas see a change at the same command. 0 = the cluster has no such setting. */
+    uint64_t (*key_retention_ns)(void *context);
 };
 
 /* 128 bits that stand for the whole state. Equal states must have equal hashes on every host; different states

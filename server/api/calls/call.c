@@ -10,6 +10,8 @@
  *
  * When a call ends early, a query that is still queued in the node is cancelled. Other requests cannot be cancelled,
  * and their answers are dropped. */
+#include <inttypes.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"
@@ -97,6 +99,11 @@ struct key_id call_key(const struct call *call, uint32_t kind)
     return key;
 }
 
+uint64_t call_key_date_ms(const struct call *call, uint32_t kind)
+{
+    return kind != KIND_ASK && kind != KIND_ASK_AS_OPERATOR ? call->key_date_ms : 0;
+}
+
 void call_enqueue(struct call *call, struct call_queue *queue)
 {
     if (call->queue != NULL) TAILQ_REMOVE(call->queue, call, queue_link);
@@ -155,6 +162,16 @@ void call_finish_with(struct call *call, enum grpc_status status, const char *me
     for (size_t i = 0; i < pair_count; i++)
         if (!call->may_be_applied || !slice_equals(pairs[i].value, slice_of("not-appended")))
             trailers[count++] = pairs[i];
+
+    /* The client of a dated key corrects its clock by this trailer. */
+    char time[24];
+    const uint64_t time_ms =
+        call->key_date_ms != 0 ? node_key_time_ms(call_api(call)->node, call->key_date_ms, status == GRPC_OUT_OF_RANGE)
+                               : 0;
+    if (time_ms != 0 && count < GRPC_PAIRS_MAX) {
+        snprintf(time, sizeof time, "%" PRIu64, time_ms);
+        trailers[count++] = (struct grpc_pair){slice_of("lockstep-time"), slice_of(time)};
+    }
 
     audit_outcome(&call->audit, status, message, NULL);
     call_update_label(call);

@@ -71,8 +71,9 @@ struct call {
     struct pacer_group *flow; /* NULL: the call has not asked for a turn */
     struct pacer_waiter waiter;
 
-    uint32_t work;     /* slot in api->works, of a unary call or a service call */
-    struct key_id key; /* the idempotency key (E11); zero: none */
+    uint32_t work;        /* slot in api->works, of a unary call or a service call */
+    struct key_id key;    /* the idempotency key (E11); zero: none */
+    uint64_t key_date_ms; /* 0 = that key has no date */
     bool unary;
     bool has_default_deadline; /* the client set no deadline, so the server may extend the default */
     bool key_is_brief;         /* the client asked for a short-lived key with `lockstep-key-minutes: 1` */
@@ -172,6 +173,8 @@ void call_set_timer(struct call *call, uint64_t timer_ns);
 
 /* The session and seq that represent the call's idempotency key (E11), or zero if there is no key. */
 struct key_id call_key(const struct call *call, uint32_t kind);
+/* The date to put into that id; 0 = none. Entities compare whole ids, so an Ask has the date in its request instead. */
+uint64_t call_key_date_ms(const struct call *call, uint32_t kind);
 
 /* Move the call to the end of this queue; NULL: into no queue. */
 void call_enqueue(struct call *call, struct call_queue *queue);
@@ -317,10 +320,20 @@ void call_fail_full(struct call *call, const char *message);
 /* End the call because its client has reached this limit. Nothing was appended. */
 void call_fail_quota(struct call *call, enum quota_kind kind);
 
+/* keys.c: end the call with an error of sessions_judge_key() that has SESSIONS_CODE_KEY, other than EINVAL. */
+void call_fail_for_key(struct call *call, const struct reply *reply);
+
+static inline bool reply_rejects_key(const struct reply *reply)
+{
+    return (reply->error == LOCKSTEP_EFULL || reply->error == LOCKSTEP_EWINDOW) && reply->code == SESSIONS_CODE_KEY;
+}
+
 /* End the call because the idempotency key is malformed or not allowed here. Nothing was appended. */
 void call_fail_key(struct call *call);
 
 enum { API_ERROR_TEXT_BYTES_MAX = 512 };
+/* keys.c: the message for call_fail_for_key(). Returns a constant, or `scratch`. */
+const char *key_error_text(const struct api *api, int error, char scratch[API_ERROR_TEXT_BYTES_MAX]);
 /* A command's outcome as a ProposeResult. An error's text is that of call_fail(), and may be in `scratch`, which only
  * an error needs. */
 struct pb_propose_result outcome_result(struct api *api, const struct reply *outcome,

@@ -135,8 +135,7 @@ static const char *reply_error_text(struct api *api, const struct reply *reply, 
     if (reply->error == LOCKSTEP_EINVAL && reply->code == SESSIONS_CODE_KEY)
         return "this idempotency-key was used for another request; repeat that request, or use a new key for a new "
                "request";
-    if (reply->error == LOCKSTEP_EFULL && reply->code == SESSIONS_CODE_KEY)
-        return "the cluster's table of idempotency keys is full, and all keys are recent; try again later";
+    if (reply_rejects_key(reply)) return key_error_text(api, reply->error, scratch);
     if (reply->error == LOCKSTEP_EFULL && reply->code == QUERY_CODE_LATE)
         return "the query has waited behind other queries for half of its time; send fewer, or allow more time";
     if (reply->error == LOCKSTEP_EWINDOW && reply->code == LOCKSTEP_MOVED)
@@ -208,6 +207,10 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
     struct api *api = call->connection->api;
     reply = reply_for_client(api, reply);
     int error = reply->error;
+    if (reply_rejects_key(reply)) {
+        call_fail_for_key(call, reply);
+        return;
+    }
 
     char text[API_ERROR_TEXT_BYTES_MAX], retry[16], position[24], cluster[17];
     struct grpc_pair pairs[3];
@@ -259,7 +262,8 @@ bool forward_met_outage(const struct lockstep_result *result)
 void call_fail_forwarded(struct call *call, const struct lockstep_result *result)
 {
     const int error = result->error;
-    const bool is_final = forward_error_is_final(error, !call->unary);
+    const bool is_final =
+        forward_error_is_final(error, !call->unary) || (error == LOCKSTEP_EWINDOW && call->key_date_ms != 0);
 
     /* Reconstruct the trailers that the owning shard sent. */
     struct grpc_pair pairs[2] = {0};

@@ -38,7 +38,7 @@ static bool retry_can_help(const struct call *call, const struct reply *reply)
     case LOCKSTEP_ENOTLEADER:
     case LOCKSTEP_EUNAVAILABLE: return true;
     case LOCKSTEP_EUNKNOWN: return retry_may_repeat(call);
-    /* A full table of idempotency keys is detected only when the command is applied. Every retry would be appended
+    /* A used-up share of keys is detected only when the command is applied. Every retry would be appended
      * and replicated just to fail again, so do not retry in that case. A late request has had its wait already. */
     case LOCKSTEP_EFULL:
         return !call->is_overloaded && reply->code != SESSIONS_CODE_KEY && reply->code != QUERY_CODE_LATE;

@@ -47,6 +47,7 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
     struct node_command command = {.session =
                                        call->key.seq != 0 ? call_key(call, request.kind).session : request.session,
                                    .seq = call->key.seq != 0 ? call->key.seq : request.seq,
+                                   .key_date_ms = call_key_date_ms(call, request.kind),
                                    .kind = (uint16_t)request.kind,
                                    .client = quota_name(call->connection->quota),
                                    .is_traced = call->may_retry && is_anonymous,

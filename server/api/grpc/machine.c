@@ -26,6 +26,8 @@ static const struct machine_action {
                                                                        PERMISSION_OPERATE, true, NULL},
     [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_CONFIGURED] = {NODE_MACHINE_CONFIGURED, PERMISSION_OPERATE, true,
                                                                  NULL},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_KEY_RETENTION] = {NODE_MACHINE_KEY_RETENTION, PERMISSION_OPERATE,
+                                                                    true, NULL},
 };
 
 /* End a call that lacks the permission for the action, and tell the operator how to get access. */
@@ -90,6 +92,7 @@ static void change_machine_answer(struct call *call, struct node_machine_result 
     response.has_drawbacks = result->has_drawbacks;
     response.index = result->index;
     response.offset = result->offset;
+    response.key_retention_s = result->key_retention_s;
     response.failed = result->error == LOCKSTEP_EINVAL && !result->needs_confirmation;
     call->audit.will_repeat = result->error == 0 && !result->done;
 
@@ -135,6 +138,7 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
                                            .stops_for_drawbacks = message->stop_for_drawbacks,
                                            .is_of_shard = message->of_shard,
                                            .position = message->position,
+                                           .key_retention_s = message->key_retention_s,
                                            .chunk = message->chunk.data,
                                            .chunk_bytes = message->chunk.len,
                                            .offset = message->offset,

@@ -34,8 +34,9 @@ enum {
     WAIT_FAILING_MS = 5000, /* how long a waiting call tolerates errors; longer than an election */
     WAIT_STALENESS_MS = 2000,
     FORWARD_DEADLINE_MS = 10000,
-    TAKE_CHECK_MS = 1000,  /* interval between rounds over the shards, and timeout for checking one shard */
-    TAKE_ANSWER_MS = 1000, /* an unsuccessful Take returns at most this long before the deadline */
+    TAKE_CHECK_MS = 1000,    /* interval between rounds over the shards, and timeout for checking one shard */
+    ASK_DATE_BYTES_MAX = 11, /* the field key_date_ms of an AskRequest */
+    TAKE_ANSWER_MS = 1000,   /* an unsuccessful Take returns at most this long before the deadline */
 };
 
 struct method_call {
@@ -68,7 +69,7 @@ struct method_call {
 static bool method_call_keep_request(struct call *call, enum pb_kind kind, struct slice request)
 {
     struct method_call *m = call->method_call;
-    char *memory = pool_take(&call->connection->budget, request.size + 1);
+    char *memory = pool_take(&call->connection->budget, request.size + ASK_DATE_BYTES_MAX);
     if (memory == NULL) return false;
 
     m->request = (struct slice){memcpy(memory, request.data, request.size), request.size};
@@ -487,6 +488,18 @@ static int method_call_forward(struct call *call, struct method_request request)
     return forward_begin(call, m->forwarder, client, &request, method_call_forwarded, outage_ns, &m->forward);
 }
 
+/* The request as it goes into the log. An Ask with a dated key gets the date as a last field. */
+static struct slice method_call_payload(const struct call *call, struct method_request request)
+{
+    const struct method_call *m = call->method_call;
+    if (call->key_date_ms == 0 || (request.kind != KIND_ASK && request.kind != KIND_ASK_AS_OPERATOR))
+        return request.bytes;
+
+    lk_assert(request.bytes.data == m->memory);
+    const struct pb_ask_request date = {.key_date_ms = call->key_date_ms};
+    return slice_between(m->memory, pb_write(m->memory + request.bytes.size, &date));
+}
+
 /* Submit the request to this node. Returns like method_call_forward(). */
 static int method_call_ask_node(struct call *call, struct method_request request)
 {
@@ -504,9 +517,11 @@ static int method_call_ask_node(struct call *call, struct method_request request
     if (work == WORK_NONE) return is_waiting ? LOCKSTEP_EFULL : 0;
 
     const struct key_id key = method_call_key(call);
+    request.bytes = method_call_payload(call, request);
     const struct node_command command = {.kind = (uint16_t)request.kind,
                                          .session = key.session,
                                          .seq = key.seq,
+                                         .key_date_ms = key.seq != 0 ? call_key_date_ms(call, request.kind) : 0,
                                          .is_traced = call->may_retry && key.seq == 0,
                                          .timeout_ns = call_left_ns(call, 0),
                                          .client = quota_name(call->connection->quota),
@@ -630,8 +645,9 @@ static void method_call_message(struct call *call, const uint8_t *bytes, size_t 
     int rc = method_call_check_permissions(call, request);
 
     /* Only a streaming client can handle the redirect that below_epoch causes. A forwarding node would follow it in
-     * a loop. */
-    if (rc == 0 && pb_method_of(m->kind)->request == &pb_ask_request && pb_read(request, &ask) && ask.below_epoch != 0)
+     * a loop. The date of a key is for this node to add. */
+    if (rc == 0 && pb_method_of(m->kind)->request == &pb_ask_request && pb_read(request, &ask) &&
+        (ask.below_epoch != 0 || ask.key_date_ms != 0))
         rc = LOCKSTEP_EINVAL;
     if (rc == 0 && !method_call_keep_request(call, m->kind, request)) rc = LOCKSTEP_EFULL;
     if (rc != 0) {

@@ -71,6 +71,7 @@ static bool call_take_key(struct call *call, struct slice text)
     }
 
     call->key = key_id_of(quota_name(call->connection->quota), text.data, text.size);
+    call->key_date_ms = key_text_date_ms(text.data, text.size);
     return true;
 }
 

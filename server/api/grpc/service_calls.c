@@ -268,6 +268,7 @@ static int service_call_propose(struct service_call *service_call, const struct 
 
     const struct node_command command = {.session = call->key.session,
                                          .seq = call->key.seq,
+                                         .key_date_ms = call->key_date_ms,
                                          .kind = COMMAND_CALL,
                                          .is_traced = call->key.seq == 0 && !service_call->is_pipelined,
                                          .client = quota_name(call->connection->quota),

@@ -115,7 +115,7 @@ static void node_metrics(struct api *api, struct buffer *to)
     metric_labelled(to, "commands_traced_total", "outcome", "not_appended", (double)s->counters.traced_not_appended);
 
     gauge(to, "sessions", "Open client sessions.", s->runner.sessions);
-    gauge(to, "idempotency_keys", "Idempotency keys currently remembered, out of at most 1,048,576.", s->runner.keys);
+    gauge(to, "idempotency_keys", "Idempotency keys currently remembered, both dated and ordinary.", s->runner.keys);
     counter(to, "queries_total", "Queries answered by the state machine.", s->runner.queries);
 }
 

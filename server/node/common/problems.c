@@ -467,6 +467,51 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Look for a client that opens connections or sessions and never closes them. Otherwise raise "
                      "limits.connections, `ulimit -n` and the memory limit. The number of sessions is fixed.",
         },
+    [PROBLEM_KEY_RETENTION_INHERITED] =
+        {
+            .code = "key_retention_short",
+            .level = LEVEL_INFO,
+            .cell = "key retention",
+            .sentence = "Idempotency keys are guaranteed for only a minute.",
+            .advice = "When your clients generate dated keys, raise the retention to that of a new cluster.",
+            .command = "lockstep cluster key-retention 10m",
+            .meaning =
+                "The cluster was upgraded, and has kept the key retention of lockstep 0.5. Under load, a command "
+                "that is repeated after more than a minute can be applied twice. The leader reports this problem.",
+            .by_itself = "Nothing changes, because a longer retention lowers the rate of keys that a client may send.",
+            .to_do = "Give your stubs the current channel file, whose keys have no rate limit. Then set the retention "
+                     "with `lockstep cluster key-retention`. Setting it to 1m also ends this notice.",
+        },
+    [PROBLEM_KEY_SHARE_NEAR] =
+        {
+            .code = "key_share_near",
+            .level = LEVEL_WARN,
+            .cell = "many keys",
+            .sentence = "A client has used half of its share of idempotency keys.",
+            .advice = "Let that client generate dated keys, or lower the retention.",
+            .command = "lockstep cluster key-retention",
+            .meaning = "A client sends its own idempotency keys at more than half of the rate that the retention "
+                       "allows. All clients without a name count as one. The leader reports this problem.",
+            .by_itself = "When the share is used up, that client's new keys are rejected. The alert ends a minute "
+                         "after the client has slowed down.",
+            .to_do = "If the keys are random, use the current channel file, whose dated keys have no rate limit. "
+                     "Otherwise lower the retention with `lockstep cluster key-retention`.",
+        },
+    [PROBLEM_KEYS_REJECTED] =
+        {
+            .code = "keys_rejected",
+            .level = LEVEL_WARN,
+            .cell = "keys rejected",
+            .sentence = "Commands are rejected for their idempotency keys.",
+            .advice = "Let that client generate dated keys, or lower the retention.",
+            .command = "lockstep cluster key-retention",
+            .meaning = "In the last minute, a client has exceeded its share of idempotency keys, or has sent a dated "
+                       "key that is too old to be checked. The leader reports this problem.",
+            .by_itself = "The share becomes free as its keys outlive the retention. Clients with other names, dated "
+                         "keys and sessions are not affected. A client with a slow clock learns the time.",
+            .to_do = "For a share, lower the retention with `lockstep cluster key-retention`, which takes effect "
+                     "immediately, or use the current channel file. For an old date, check the client's clock.",
+        },
     [PROBLEM_UPGRADE_OPEN] =
         {
             .code = "builds",

@@ -388,6 +388,8 @@ static int record_make(struct membership *membership)
     record.configuration.constants = bootstrap_constants(membership);
     if (configuration_can_record_bootstrap_time(&record.configuration))
         record.configuration.constants.bootstrap_s = bootstrap_time_s(membership);
+    if (configuration_can_record_key_retention(&record.configuration))
+        record.configuration.key_retention_s = KEY_RETENTION_S_DEFAULT;
     record.configuration.machine.active = plugin_version(o->plugin);
     snprintf(record.cluster, sizeof record.cluster, "%s", o->cluster);
     snprintf(record.machine, sizeof record.machine, "%s", o->plugin->name);

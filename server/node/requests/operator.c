@@ -5,6 +5,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
+#include "base/text.h"
 #include "server/node/apply/children.h"
 #include "server/node/apply/machine.h"
 #include "server/node/apply/reports.h"
@@ -133,7 +134,39 @@ static void request_finalize_upgrade(struct requests *requests, const struct nod
     if (ret->error != 0 || ret->done || node_configuration_prepare(requests, &next) != 0) return;
 
     next.format_level = level;
+    if (next.key_retention_s == 0 && configuration_can_record_key_retention(&next))
+        next.key_retention_s = KEY_RETENTION_S_INHERITED;
     (void)node_propose_configuration(requests, &next);
+}
+
+/* Shows or changes for how long the cluster guarantees an ordinary idempotency key. */
+static void request_key_retention(struct requests *requests, const struct node_machine_request *request,
+                                  struct node_machine_result *ret)
+{
+    const struct configuration *committed = &node_configuration_committed(&requests->replication)->configuration;
+    const struct configuration *latest = &node_configuration_latest(&requests->replication)->configuration;
+    const uint64_t ns_min = LOCKSTEP_MILLISECONDS(latest->session_expiry_ms);
+    const uint32_t wanted_s = request->key_retention_s;
+    struct configuration next;
+    if (!request_may_change_machine(requests, ret)) return;
+
+    const bool is_settled = committed->key_retention_s == latest->key_retention_s;
+    if (is_settled && (wanted_s == 0 || wanted_s == committed->key_retention_s))
+        request_end(ret, 0, "idempotency keys are kept for at least %s",
+                    text_write_duration(node_keys_retention_ns(requests)).text);
+    else if (wanted_s != 0 && (LOCKSTEP_SECONDS(wanted_s) < ns_min || wanted_s > KEY_RETENTION_S_MAX))
+        request_end(ret, LOCKSTEP_EINVAL, "the retention must be from %s to 1h; for longer, keep the id in your state",
+                    text_write_duration(ns_min).text);
+    else if (!configuration_can_record_key_retention(latest))
+        request_end(ret, LOCKSTEP_EINVAL,
+                    "the cluster's format level has no key retention; run `lockstep cluster finalize-upgrade` first");
+    if (ret->done) ret->key_retention_s = (uint32_t)(node_keys_retention_ns(requests) / LOCKSTEP_SECONDS(1));
+    if (ret->error != 0 || ret->done || !is_settled || node_configuration_prepare(requests, &next) != 0) return;
+
+    next.key_retention_s = wanted_s;
+    if (node_propose_configuration(requests, &next) == 0)
+        node_log(requests, NODE_LOG_INFO, "%s sets the retention of idempotency keys to %s", request->client,
+                 text_write_duration(LOCKSTEP_SECONDS(wanted_s)).text);
 }
 
 /* Advance a request as far as possible without blocking. If *ret is neither done nor an error, the caller asks
@@ -149,6 +182,8 @@ void requests_machine_request(struct requests *requests, const struct node_machi
         ret->error = LOCKSTEP_EUNAVAILABLE;
     else if (request->action == NODE_MACHINE_FINALIZE_UPGRADE)
         request_finalize_upgrade(requests, request, members_change, ret);
+    else if (request->action == NODE_MACHINE_KEY_RETENTION)
+        request_key_retention(requests, request, ret);
     else if (request->action == NODE_MACHINE_STORE)
         node_version_store_request(&requests->apply, request, ret);
     else if (request->action == NODE_MACHINE_SKIP)

@@ -25,6 +25,7 @@ struct requests {
     struct node_unknown_outcomes *unknown_outcomes;
     struct node_events *events;
     struct node_forwards *forwards;
+    struct node_keys *keys; /* has no state */
     struct node_observers *observers;
     struct node_proposals *proposals;
     struct node_reads *reads;
@@ -35,8 +36,8 @@ struct requests {
 
 NODE_MODULE_TYPE(requests);
 extern const struct requests_module node_backups_module, node_unknown_outcomes_module, node_events_module,
-    node_forwards_module, node_observers_module, node_proposals_module, node_reads_module, node_skip_promises_module,
-    node_ticks_module, node_upgrade_module;
+    node_forwards_module, node_keys_module, node_observers_module, node_proposals_module, node_reads_module,
+    node_skip_promises_module, node_ticks_module, node_upgrade_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void requests_step(struct requests *requests);
@@ -108,6 +109,14 @@ void node_forward_reply_message(struct requests *requests, const struct transpor
  * full. If that backlog is full, too, a command gets EREPLIED instead of its reply, and a query EFULL. */
 void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id, bool is_command,
                          const struct reply *answer);
+
+/* --- keys.c: the node's part of idempotency keys. */
+/* Whether this node puts the dates of keys into its commands. If the leader does, it must reject the keys of a
+ * follower that does not: a dated copy of such a key may have been evicted, and only the date would tell (E12). */
+bool node_keys_are_dated(const struct requests *requests);
+/* As node_key_retention_ns() and node_key_time_ms(). */
+uint64_t node_keys_retention_ns(const struct requests *requests);
+uint64_t node_keys_time_ms(const struct requests *requests, uint64_t date_ms, bool always);
 
 /* --- proposals.c: appends entries on the leader. */
 /* As node_propose(), but never forwards. origin: the peer that gets the outcome, or a NODE_ORIGIN_. */

@@ -32,6 +32,7 @@ DEMO = BUILD / "lockstep-demo"
 PROGRAM_WITH_FAULTS = BUILD / "tests" / "support" / "lockstep-faults"  # applies the rules in LOCKSTEP_FAULTS
 DUMP_LOG = BUILD / "tests" / "system" / "dump_log"
 IN_FLIGHT = BUILD / "tests" / "system" / "in_flight"  # a load through the C client
+KEYED_LOAD = BUILD / "tests" / "system" / "keyed_load"  # a load of commands with dated keys
 PROPOSE_LINES = BUILD / "tests" / "system" / "propose_lines"  # blocking calls of the C client
 WRONG_CLOCK = BUILD / "tests" / "system" / "wrong_clock.so"  # preloaded: sets the wall clock a day ahead
 BAD_DISK = BUILD / "tests" / "system" / "bad_disk.so"  # preloaded: makes the disk slow, hang or fail

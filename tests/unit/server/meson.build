@@ -70,6 +70,7 @@ foreach layer, names : {
     'backups_hosts',
     'clocks',
     'forwards',
+    'keys',
     'observers',
     'sessions',
     'ticks',

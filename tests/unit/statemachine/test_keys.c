@@ -4,6 +4,8 @@
 
 #include "tests/support/unit.h"
 
+#include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -20,11 +22,14 @@ static struct sessions *table;
 static struct reply answer;
 static uint64_t now_ns;
 static log_position position;
+static uint64_t retention_ns;
+static const char *client;
 
 static struct sessions *opened(uint64_t hash_key)
 {
     struct sessions *sessions;
     ck_assert_int_eq(sessions_open(&limits, hash_key, &sessions), 0);
+    sessions_set_key_retention(sessions, retention_ns);
     return sessions;
 }
 
@@ -32,6 +37,8 @@ static void set_up(void)
 {
     limits = (struct session_limits){
         .window = 8, .sessions_max = 4, .replies_bytes = 4096, .expiry_ns = 60 * SECOND, .keys_max = 3};
+    retention_ns = 0;
+    client = "ann";
     table = opened(1);
     sessions_entry(table, true, now_ns = 10 * HOUR);
     position = 0;
@@ -52,9 +59,12 @@ static void pass(uint64_t ns)
 /* Judge the next command. If it is new, `reply` is its answer. Returns APPLIED, or else the error in `answer`. */
 static int propose_with(const char *key, const char *request, struct reply reply)
 {
-    struct key_id id = key_id_of("ann", key, strlen(key));
+    struct key_id id = key_id_of(client, key, strlen(key));
+    const uint64_t date_ms = key_text_date_ms(key, strlen(key));
+    if (date_ms != 0 && retention_ns != 0) id.seq = key_seq_with_date(id.seq, date_ms);
+
     reply.position = ++position;
-    if (!sessions_judge_key(table, id, request, strlen(request), &answer)) return answer.error;
+    if (!sessions_judge_key(table, id, client, request, strlen(request), &answer)) return answer.error;
     sessions_answered(table, id.session, id.seq, &reply);
     return APPLIED;
 }
@@ -147,7 +157,7 @@ TEST(a_key_is_kept_for_an_hour_without_outages_and_rewinds)
     ck_assert_int_eq(propose("a"), APPLIED);
 }
 
-TEST(a_full_table_forgets_its_oldest_key_but_never_a_young_one)
+TEST(without_a_retention_a_full_table_forgets_its_oldest_key_but_never_a_young_one)
 {
     ck_assert_int_eq(propose("a"), APPLIED);
     pass(SECOND);
@@ -219,6 +229,190 @@ TEST(corrupt_keys_are_refused)
     free(state);
 }
 
+static void set_retention(uint64_t ns)
+{
+    sessions_set_key_retention(table, retention_ns = ns);
+}
+
+static void begin_with(uint32_t keys_max, uint64_t ns)
+{
+    sessions_close(table);
+    limits.keys_max = keys_max;
+    retention_ns = ns;
+    table = opened(1);
+    sessions_entry(table, true, now_ns);
+}
+
+static int propose_dated(uint64_t date_ns, unsigned number)
+{
+    char key[64];
+    snprintf(key, sizeof key, "lockstep-%013" PRIu64 "-%u", date_ns / 1000000, number);
+    return propose(key);
+}
+
+/* Send new ordinary keys as this client until one is rejected. Returns how many were applied. */
+static unsigned use_share(const char *name)
+{
+    client = name;
+    for (unsigned count = 0;; count++) {
+        char key[32];
+        snprintf(key, sizeof key, "k%" PRIu64, position);
+        const int rc = propose(key);
+        if (rc == APPLIED) continue;
+
+        ck_assert_int_eq(rc, LOCKSTEP_EFULL);
+        ck_assert_int_eq(sessions_key_verdict(table), KEY_SHARE_USED);
+        return count;
+    }
+}
+
+static uint64_t window_of_answer_ns(void)
+{
+    uint64_t ns;
+    ck_assert_uint_eq(answer.body_bytes, sizeof ns);
+    memcpy(&ns, answer.body, sizeof ns);
+    return ns;
+}
+
+TEST(only_a_key_of_the_exact_form_has_a_date)
+{
+    static const char *const others[] = {"lockstep-1800000000000",   "lockstep-180000000000-ab",
+                                         "lockstep-18000000000x0-a", "Lockstep-1800000000000-",
+                                         "lockstep-9800000000000-a", "lockstep-18000000000000-a"};
+    ck_assert_uint_eq(key_text_date_ms("lockstep-1800000000000-a", 24), UINT64_C(1800000000000));
+    for (size_t i = 0; i < sizeof others / sizeof *others; i++)
+        ck_assert_uint_eq(key_text_date_ms(others[i], strlen(others[i])), 0);
+}
+
+TEST(dated_keys_have_no_limit_and_evict_no_ordinary_key) /* E12 */
+{
+    const uint64_t first_ns = now_ns;
+    begin_with(3, 600 * SECOND);
+    ck_assert_int_eq(propose("order-1"), APPLIED);
+    for (unsigned i = 0; i < 100; i++) {
+        ck_assert_int_eq(propose_dated(now_ns, i), APPLIED);
+        pass(SECOND);
+    }
+
+    ck_assert_int_ne(propose("order-1"), APPLIED);
+    ck_assert_int_eq(propose_dated(first_ns + 97 * SECOND, 97), 0);
+    ck_assert_int_eq(propose_dated(first_ns + 96 * SECOND, 96), LOCKSTEP_EWINDOW);
+    ck_assert_int_eq(answer.code, SESSIONS_CODE_KEY);
+    ck_assert_uint_eq(window_of_answer_ns(), 4 * SECOND);
+
+    pass(9 * HOUR);
+    ck_assert_uint_eq(sessions_key_count(table), 0);
+    ck_assert_int_eq(propose_dated(first_ns + 99 * SECOND, 99), LOCKSTEP_EWINDOW);
+    ck_assert_uint_eq(window_of_answer_ns(), limits.expiry_ns);
+}
+
+TEST(most_dated_keys_leave_when_no_client_retries_them_any_more)
+{
+    begin_with(32, 600 * SECOND);
+    for (unsigned i = 0; i < 30; i++) ck_assert_int_eq(propose_dated(now_ns, i), APPLIED);
+
+    pass(90 * SECOND - 1);
+    ck_assert_uint_eq(sessions_key_count(table), 30);
+    pass(1);
+    ck_assert_uint_eq(sessions_key_count(table), 2);
+    ck_assert_int_eq(propose_dated(now_ns - 60 * SECOND, 0), APPLIED); /* from a slow clock */
+}
+
+TEST(a_date_in_the_future_rejects_no_other_key_and_is_applied_once) /* E12 */
+{
+    const uint64_t date_ns = now_ns + 60 * SECOND;
+    begin_with(3, 600 * SECOND);
+    ck_assert_int_eq(propose_dated(date_ns, 0), APPLIED);
+    for (unsigned i = 1; i < 10; i++) {
+        ck_assert_int_eq(propose_dated(now_ns, i), APPLIED);
+        pass(SECOND);
+    }
+
+    pass(100 * SECOND);
+    ck_assert_int_eq(propose_dated(date_ns, 0), 0);
+    pass(HOUR);
+    ck_assert_int_eq(propose_dated(date_ns, 0), LOCKSTEP_EWINDOW);
+}
+
+TEST(a_key_is_still_found_after_the_cluster_has_begun_to_use_dates)
+{
+    ck_assert_int_eq(propose_dated(now_ns, 1), APPLIED);
+    set_retention(SECOND);
+    ck_assert_int_eq(propose_dated(now_ns, 1), 0);
+    ck_assert_mem_eq(answer.body, "reply", 5);
+}
+
+TEST(after_a_rewind_new_dates_are_accepted_and_earlier_keys_stay_rejected) /* E12 */
+{
+    const uint64_t early_ns = now_ns;
+    begin_with(3, 600 * SECOND);
+    for (unsigned i = 0; i < 10; i++) {
+        ck_assert_int_eq(propose_dated(now_ns, i), APPLIED);
+        pass(10 * SECOND);
+    }
+
+    sessions_entry(table, true, now_ns -= 50 * SECOND);
+    ck_assert_int_eq(propose_dated(early_ns + 90 * SECOND, 9), 0);
+    for (unsigned i = 10; i < 20; i++) {
+        pass(SECOND);
+        ck_assert_int_eq(propose_dated(now_ns, i), APPLIED);
+    }
+    ck_assert_int_eq(propose_dated(early_ns, 0), LOCKSTEP_EWINDOW);
+}
+
+TEST(a_client_that_has_used_its_share_leaves_space_for_others) /* E11 */
+{
+    begin_with(64, 600 * SECOND);
+    ck_assert_int_eq(propose("order-1"), APPLIED);
+    ck_assert_uint_eq(use_share("bulk"), 64);
+    ck_assert_int_eq(propose_dated(now_ns, 0), APPLIED);
+    ck_assert_uint_eq(use_share(""), 32);
+
+    pass(600 * SECOND - 1);
+    ck_assert_uint_eq(use_share("bulk"), 0);
+    client = "ann";
+    ck_assert_int_eq(propose("order-2"), APPLIED);
+    ck_assert_int_eq(propose("order-1"), LOCKSTEP_EREPLIED);
+
+    pass(1);
+    ck_assert_uint_eq(use_share("bulk"), 64);
+}
+
+TEST(half_of_a_share_is_reported)
+{
+    begin_with(8, 600 * SECOND);
+    for (char key[] = "a"; key[0] < 'a' + 8; key[0]++) {
+        ck_assert_int_eq(propose(key), APPLIED);
+        ck_assert_int_eq(sessions_key_verdict(table), key[0] < 'a' + 4 ? KEY_ADMITTED : KEY_SHARE_NEAR);
+    }
+}
+
+TEST(lowering_the_retention_frees_a_share_and_raising_it_takes_none)
+{
+    begin_with(8, 600 * SECOND);
+    ck_assert_uint_eq(use_share("bulk"), 8);
+    pass(61 * SECOND);
+    ck_assert_uint_eq(use_share("bulk"), 0);
+
+    set_retention(60 * SECOND);
+    set_retention(HOUR);
+    ck_assert_uint_eq(use_share("bulk"), 8);
+    ck_assert_uint_eq(sessions_key_count(table), 8);
+}
+
+TEST(an_upgraded_cluster_accepts_as_many_keys_as_before)
+{
+    begin_with(8, 0);
+    ck_assert_uint_eq(use_share("ann"), 8);
+    set_retention(SECOND); /* stands for the expiry of sessions */
+    for (int minute = 0; minute < 3; minute++) {
+        pass(60 * SECOND - 1);
+        if (minute > 0) ck_assert_uint_eq(use_share("ann"), 0);
+        pass(1);
+        ck_assert_uint_eq(use_share("ann"), 8);
+    }
+}
+
 /* Run random commands and entries on `table`. Returns a digest of the answers. */
 static uint64_t happen(struct random *random, uint64_t count)
 {
@@ -226,7 +420,14 @@ static uint64_t happen(struct random *random, uint64_t count)
     for (; count > 0; count--) {
         if (random_below(random, 8) == 0)
             pass(random_below(random, 300) == 0 ? HOUR : random_below(random, 9 * SECOND));
-        char key[] = {(char)random_between(random, 1, 255), 0};
+        if (random_below(random, 500) == 0) sessions_entry(table, true, now_ns -= random_below(random, 30 * SECOND));
+
+        /* Half of the keys have a date, up to 16 s behind or ahead. */
+        char key[64] = {(char)random_between(random, 1, 255)};
+        const uint64_t date_s = (now_ns / SECOND / 8 + random_below(random, 4) - 1) * 8;
+        if (random_chance(random, 1, 2))
+            snprintf(key, sizeof key, "lockstep-%010" PRIu64 "000-%d", date_s, key[0] & 15);
+        client = key[0] & 2 ? "ann" : "bob";
         size_t bytes = random_below(random, 50) == 0 ? 3000 : random_below(random, 40);
         int rc = propose_with(key, random_below(random, 20) == 0 ? "other" : "request", reply_of(key[0] & 1, bytes));
         digest = digest * 31 + (rc == APPLIED ? 0 : (uint64_t)rc + answer.position * 64 + answer.body_bytes);
@@ -234,15 +435,12 @@ static uint64_t happen(struct random *random, uint64_t count)
     return digest;
 }
 
-TEST(a_replica_from_a_snapshot_that_was_written_during_commands_goes_on_alike) /* E6 */
+TEST_LOOP(a_replica_from_a_snapshot_that_was_written_during_commands_goes_on_alike, 0, 2) /* E6 */
 {
     struct random random;
     random_seed(&random, unit_seed(0x6b657973));
-    sessions_close(table);
-    limits.keys_max = 60;
-    table = opened(1);
-    sessions_entry(table, true, now_ns);
-    for (uint64_t rounds = unit_rounds(200); rounds > 0; rounds--) {
+    begin_with(_i == 0 ? 60 : 20, _i == 0 ? 0 : 100 * SECOND);
+    for (uint64_t rounds = unit_rounds(100); rounds > 0; rounds--) {
         struct random again = random;
         uint64_t then_ns = now_ns, count = random_below(&random, 400), bytes, copy_bytes;
         log_position then = position;

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/formats.h"
 #include "base/random.h"
 #include "lockstep/errors.h"
 
@@ -554,7 +555,7 @@ TEST(a_table_with_other_limits_or_of_a_newer_version_is_not_read)
         ck_assert_int_eq(sessions_read(other, state, bytes), LOCKSTEP_EFOREIGN);
         sessions_close(other);
     }
-    state[4]++;
+    memcpy(state + 4, &(uint32_t){SESSIONS_VERSION + 1}, sizeof(uint32_t));
     struct sessions *other;
     ck_assert_int_eq(sessions_open(&small, 2, &other), 0);
     ck_assert_int_eq(sessions_read(other, state, bytes), LOCKSTEP_EVERSION);

@@ -9,10 +9,13 @@
 /* --- kept.c --- */
 
 /* Keep the result of a deferred reply, which is found only with the same hash of a client's name. */
-void kept_add_result(struct entities *e, struct slice key, uint32_t client, int32_t code, struct slice reply);
+void kept_add_result(struct entities *e, struct slice key, uint32_t client, struct kept_id id, int32_t code,
+                     struct slice reply);
 bool kept_find_result(const struct entities *e, struct slice key, uint32_t client, struct runtime_answer *ret);
 int entities_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret);
 struct kept_id kept_id_of(const struct lockstep_command *command);
+/* The id of the current Ask's key, for kept_start_key_timer() and kept_add_result(). */
+struct kept_id kept_id_for_later(const struct entities *e);
 
 /* For a message with an idempotency key that is not a retry (Y34): kept_check_key() rejects a key that is in use,
  * and kept_add_key() stores the current reply. */

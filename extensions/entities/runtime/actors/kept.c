@@ -5,6 +5,9 @@
  * A kept reply is a row of a store of its own: a struct kept_head and the encoded reply. The row's timer is the time
  * at which the reply is forgotten, on a clock that stands still during outages and rewinds. A client may repeat its
  * message for as long as it waits, so the key of a pending reply has no timer until the result has come.
+ *
+ * Replies stay for an hour while they use less than an eighth of the quota. Beyond that the store is "crowded": a new
+ * reply stays only for the cluster's key retention, and each client may add only its share in that time.
  * Rule, defined in ../README.md: Y34 once-by-key. */
 #include <sys/param.h>
 #include <xxhash.h>
@@ -15,7 +18,14 @@
 #define KEPT_NS_MIN  LOCKSTEP_MINUTES(1)
 #define KEPT_STEP_NS LOCKSTEP_SECONDS(1) /* the replies of one step are forgotten together, so that ticks are rare */
 
-enum { KEPT_FORGOTTEN_MAX = 4096 }; /* by one tick */
+/* A dated key is accepted until KEY_DATE_BEHIND_MS after its date, and must be kept for as long. The margin covers a
+ * date that is slightly ahead, and a move to a shard whose clock is behind. */
+#define KEPT_DATED_NS (LOCKSTEP_MILLISECONDS(KEY_DATE_BEHIND_MS) + LOCKSTEP_SECONDS(15))
+
+enum {
+    KEPT_FORGOTTEN_MAX = 4096, /* by one tick */
+    KEPT_SHARE_DIVISOR = 16,   /* a client's share is this fraction of the quota */
+};
 
 struct kept_head {
     uint32_t check; /* for a key, a hash of the request's bytes; for a result, a hash of the client's name */
@@ -30,20 +40,47 @@ static size_t kept_head_bytes(uint8_t type)
     return type == KEPT_ROW_KEY ? sizeof(struct kept_head) : offsetof(struct kept_head, meaning);
 }
 
-/* When a reply that is stored now expires. `id` is the idempotency key of its request. */
-static uint64_t kept_timer_ns(const struct entities *e, struct kept_id id)
+/* The cluster's key retention; 0 = it has none, and so no dated keys and no shares. */
+static uint64_t kept_retention_ns(const struct entities *e)
 {
-    uint64_t clock_ns = e->time_ns - e->kept_lag_ns;
-    bool is_brief = (id.high & LOCKSTEP_KEY_IS_BRIEF) != 0 || usage_keeps_too_much(e);
-    uint64_t next_step_ns = clock_ns - clock_ns % KEPT_STEP_NS + KEPT_STEP_NS;
-
-    return next_step_ns + (is_brief ? KEPT_NS_MIN : KEPT_NS);
+    const struct lockstep_host *host = e->host;
+    return LOCKSTEP_HAS(host, key_retention_ns) ? host->key_retention_ns(host->context) : 0;
 }
 
-void kept_add_result(struct entities *e, struct slice key, uint32_t client, int32_t code, struct slice reply)
+/* When a reply that is stored now expires, if it has to stay for kept_ns. */
+static uint64_t kept_timer_ns(const struct entities *e, uint64_t kept_ns)
 {
+    uint64_t clock_ns = e->time_ns - e->kept_lag_ns;
+    return clock_ns - clock_ns % KEPT_STEP_NS + KEPT_STEP_NS + kept_ns;
+}
+
+static bool kept_is_brief(struct kept_id id)
+{
+    return (id.high & LOCKSTEP_KEY_IS_BRIEF) != 0;
+}
+
+/* How long the reply for an ordinary key stays. */
+static uint64_t kept_ordinary_ns(const struct entities *e)
+{
+    return usage_is_crowded_by_replies(e) ? MAX(kept_retention_ns(e), KEPT_NS_MIN) : KEPT_NS;
+}
+
+/* How long the key of a deferred reply stays after the result. A pending reply records a dated key as a brief key. */
+static uint64_t kept_deferred_ns(const struct entities *e, struct kept_id id)
+{
+    if (!kept_is_brief(id)) return kept_ordinary_ns(e);
+    return kept_retention_ns(e) != 0 ? KEPT_DATED_NS : KEPT_NS_MIN;
+}
+
+void kept_add_result(struct entities *e, struct slice key, uint32_t client, struct kept_id id, int32_t code,
+                     struct slice reply)
+{
+    /* A retry with the key leads to the result, which must therefore stay for as long as the key. */
+    uint64_t kept_ns = KEPT_NS;
+    if (usage_is_crowded_by_replies(e)) kept_ns = id.high != 0 ? kept_deferred_ns(e, id) : KEPT_NS_MIN;
+
     system_row_store(&e->background, KEPT_ROW_RESULT, key, &(struct kept_head){.check = client, .code = code},
-                     kept_head_bytes(KEPT_ROW_RESULT), reply, kept_timer_ns(e, (struct kept_id){0, 0}));
+                     kept_head_bytes(KEPT_ROW_RESULT), reply, kept_timer_ns(e, kept_ns));
 }
 
 /* Read a kept reply. Returns false if there is none. ret->reply points into the row, and is valid until the next
@@ -116,7 +153,78 @@ void kept_unpack(const struct entities *e, struct row *row, char *record)
         memcpy(record + offsetof(struct kept_head, index), place, sizeof place);
 }
 
+/* --- shares --- */
+
+/* A share is a leaky bucket that drains in one retention. Each key adds its fraction of that time to the client's
+ * "debt". The debt is the timer of a row, so an idle client leaves nothing behind. The row's key is a hash of the
+ * client's name, which is shorter than the key of any result, and belongs to no bucket. Its record is the retention. */
+static uint64_t kept_share_key(const struct lockstep_command *command)
+{
+    return XXH3_64bits(command->client, strlen(command->client));
+}
+
+/* Whether new ordinary keys count against shares. With the retention of version 0.5, only the quota limits them. */
+static bool kept_has_shares(const struct entities *e)
+{
+    return usage_is_crowded_by_replies(e) && kept_retention_ns(e) > KEPT_NS_MIN;
+}
+
+/* A change of the retention cancels the debt. */
+static uint64_t kept_debt_ns(const struct entities *e, const struct lockstep_command *command)
+{
+    const uint64_t key = kept_share_key(command), retention_ns = kept_retention_ns(e);
+    const struct row *row = system_row_find(e, KEPT_ROW_RESULT, slice_of_bytes(&key, sizeof key)).row;
+    if (row == NULL || row->record_bytes != sizeof retention_ns) return 0;
+    if (memcmp(row_record(row), &retention_ns, sizeof retention_ns) != 0) return 0;
+
+    return row->due_ns - MIN(row->due_ns, command->time_ns - e->kept_lag_ns);
+}
+
+static void kept_charge(struct entities *e, uint64_t bytes)
+{
+    const uint64_t key = kept_share_key(e->command), retention_ns = kept_retention_ns(e);
+    const uint64_t share_bytes = usage_quota_bytes(e) / KEPT_SHARE_DIVISOR + 1;
+
+    /* Microseconds keep the product within 64 bits. */
+    const uint64_t cost_ns = (retention_ns / 1000 * MIN(bytes, share_bytes) / share_bytes + 1) * 1000;
+    system_row_store(&e->background, KEPT_ROW_RESULT, slice_of_bytes(&key, sizeof key), &retention_ns,
+                     sizeof retention_ns, slice_of(""),
+                     e->time_ns - e->kept_lag_ns + kept_debt_ns(e, e->command) + cost_ns);
+}
+
 /* --- idempotency keys --- */
+
+/* Whether the command's key counts as dated. As in the runner, a date in the future does not count. */
+static bool kept_has_date(const struct entities *e, const struct lockstep_command *command, uint64_t date_ms)
+{
+    return date_ms != 0 && date_ms <= command->time_ns / LOCKSTEP_MILLISECONDS(1) + KEY_DATE_AHEAD_MS &&
+           kept_retention_ns(e) != 0;
+}
+
+/* Decide about a key that is not kept here. Returns an enum runtime_key. */
+static int kept_admit_key(const struct entities *e, const struct lockstep_command *command, const struct address *to,
+                          uint64_t date_ms)
+{
+    /* Another shard may have the key, and the message will be redirected. */
+    if (e->shards != NULL && !bucket_is_served(e, address_bucket(to))) return RUNTIME_KEY_NEW;
+
+    if (kept_has_date(e, command, date_ms)) {
+        const bool is_too_old = date_ms + KEY_DATE_BEHIND_MS <= command->time_ns / LOCKSTEP_MILLISECONDS(1);
+        return is_too_old ? RUNTIME_KEY_TOO_OLD : RUNTIME_KEY_NEW;
+    }
+    if (kept_is_brief(kept_id_of(command)) || !kept_has_shares(e)) return RUNTIME_KEY_NEW;
+
+    const uint64_t debt_ns = kept_debt_ns(e, command);
+    if (debt_ns >= kept_retention_ns(e)) return RUNTIME_KEY_SHARE_USED;
+    return debt_ns >= kept_retention_ns(e) / 2 ? RUNTIME_KEY_SHARE_NEAR : RUNTIME_KEY_NEW;
+}
+
+struct kept_id kept_id_for_later(const struct entities *e)
+{
+    struct kept_id id = kept_id_of(e->command);
+    if (id.high != 0 && kept_has_date(e, e->command, e->key_date_ms)) id.high |= LOCKSTEP_KEY_IS_BRIEF;
+    return id;
+}
 
 /* struct lockstep_command describes the highest bit of `session`. */
 struct kept_id kept_id_of(const struct lockstep_command *command)
@@ -164,7 +272,7 @@ int entities_recall_key(void *machine, const struct lockstep_command *command, s
     if (address_read(e, request.address, &envelope.to) != 0) return RUNTIME_KEY_NOT_KEPT;
 
     if (!kept_load(e, KEPT_ROW_KEY, kept_key_of(&envelope.to, kept_id_of(command), key), &head, ret))
-        return RUNTIME_KEY_NEW;
+        return kept_admit_key(e, command, &envelope.to, request.key_date_ms);
 
     /* A retry usually has the same bytes, but may also spell its JSON differently. A different message counts as new
      * here, and kept_check_key() then rejects it. */
@@ -191,15 +299,24 @@ void kept_add_key(struct entities *e, const struct address *address, uint64_t me
     const struct kept_head head = {kept_check_of(command), code, meaning, command->index, command->position};
     char key[UINT8_MAX];
 
+    const bool has_date = kept_has_date(e, command, e->key_date_ms);
+    const bool is_ordinary = !has_date && !kept_is_brief(kept_id_of(command));
+    const bool is_charged = is_ordinary && kept_has_shares(e);
+    const uint64_t used_bytes = rows_used_bytes(e->kept_rows);
+    uint64_t kept_ns = has_date ? KEPT_DATED_NS : KEPT_NS_MIN;
+    if (is_ordinary) kept_ns = kept_ordinary_ns(e);
+
     if (code != 0 && !e->has_error) (void)entities_reply_error(e, (struct pb_error){.code = (uint32_t)code});
     system_row_store(&e->background, KEPT_ROW_KEY, kept_key_of(address, kept_id_of(command), key), &head, sizeof head,
                      slice_between(e->reply, e->reply_end),
-                     code == LOCKSTEP_PENDING ? NEVER : kept_timer_ns(e, kept_id_of(command)));
+                     code == LOCKSTEP_PENDING ? NEVER : kept_timer_ns(e, kept_ns));
+    if (is_charged) kept_charge(e, rows_used_bytes(e->kept_rows) - used_bytes);
 }
 
 void kept_start_key_timer(struct entities *e, const struct address *address, struct kept_id id)
 {
     char bytes[UINT8_MAX];
     if (id.high != 0)
-        system_row_set_timer(&e->background, KEPT_ROW_KEY, kept_key_of(address, id, bytes), kept_timer_ns(e, id));
+        system_row_set_timer(&e->background, KEPT_ROW_KEY, kept_key_of(address, id, bytes),
+                             kept_timer_ns(e, kept_deferred_ns(e, id)));
 }

@@ -138,7 +138,7 @@ static void pending_settle(struct entities *e, const struct address *address, st
     e->metadata.pending_replies--;
     e->run_queue->turns++; /* counts against the budget: one turn can settle thousands of replies */
     kept_start_key_timer(e, address, pending->key);
-    kept_add_result(e, replies_result_key(address, pending->number, key), pending->client, code, result);
+    kept_add_result(e, replies_result_key(address, pending->number, key), pending->client, pending->key, code, result);
     pending_announce(e, pending->number);
 }
 
@@ -171,7 +171,7 @@ int32_t replies_defer(struct entities *e, const struct address *address, const s
                             .deadline_ns = e->time_ns + timeout_ns + 1,
                             .client = replies_hash(e->client),
                             .answer = answer != NULL ? replies_hash(answer->name) : 0,
-                            .key = kept_id_of(e->command)};
+                            .key = kept_id_for_later(e)};
     return 0;
 }
 

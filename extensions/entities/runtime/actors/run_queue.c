@@ -234,7 +234,7 @@ bool run_queue_would_grow(struct entities *e, void (*work)(struct entities *e, c
     uint64_t bytes = usage_bytes(e);
     uint64_t entities = rows_total(e->rows);
     uint64_t kept_bytes = rows_used_bytes(e->kept_rows);
-    bool may_keep = !usage_keeps_too_much(e);
+    bool may_keep = !usage_is_crowded_by_replies(e);
     bool may_convert = !usage_is_above_three_times(e);
     uint32_t turns = e->run_queue->turns;
     uint32_t steps = e->run_queue->steps;

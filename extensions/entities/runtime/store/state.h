@@ -201,6 +201,7 @@ struct entities {
     /* The current command or query. */
     const struct lockstep_command *command;
     char kept_client[CLIENT_NAME_BYTES]; /* `client` points here while a kept message is delivered */
+    uint64_t key_date_ms;                /* of the current Ask's idempotency key; 0 = it has no date */
     bool is_for_operator;                /* the command is KIND_ASK_AS_OPERATOR */
     bool defers_answer;                  /* a worker's answer becomes a waiting message */
     bool is_dry_run;                     /* all changes will be undone */

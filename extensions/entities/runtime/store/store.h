@@ -167,11 +167,12 @@ void indexes_update(struct entities *e, const struct slot *slot, const struct ro
 
 struct pb_usage usage_read(const struct entities *e);
 uint64_t usage_bytes(const struct entities *e);
+uint64_t usage_quota_bytes(const struct entities *e);
 bool usage_is_above_quota(const struct entities *e);
 bool usage_is_above_twice(const struct entities *e);
 
 /* Whether the kept replies take more than their part of the quota. */
-bool usage_keeps_too_much(const struct entities *e);
+bool usage_is_crowded_by_replies(const struct entities *e);
 
 /* Whether the waiting messages of a single cause have filled the state by themselves. */
 bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes, uint64_t fan_out);

@@ -20,7 +20,7 @@ uint64_t usage_bytes(const struct entities *e)
            indexes_used_bytes(e);
 }
 
-static uint64_t usage_quota_bytes(const struct entities *e)
+uint64_t usage_quota_bytes(const struct entities *e)
 {
     return e->metadata.limits.quota != 0 ? e->metadata.limits.quota : e->host->first_quota_bytes;
 }
@@ -35,7 +35,7 @@ bool usage_is_above_twice(const struct entities *e)
     return usage_bytes(e) / 2 > usage_quota_bytes(e);
 }
 
-bool usage_keeps_too_much(const struct entities *e)
+bool usage_is_crowded_by_replies(const struct entities *e)
 {
     return rows_used_bytes(e->kept_rows) > usage_quota_bytes(e) / 8;
 }

@@ -279,6 +279,18 @@ const struct node_options *node_options_of(const struct node *node)
     return &node->options;
 }
 
+uint64_t node_key_retention_ns(const struct node *node)
+{
+    (void)node;
+    return LOCKSTEP_MINUTES(10);
+}
+
+uint64_t node_key_time_ms(const struct node *node, uint64_t date_ms, bool always)
+{
+    (void)node;
+    return always || date_ms != UINT64_C(1800000000000) ? UINT64_C(1800000000000) : 0;
+}
+
 const struct session_limits *node_sessions(const struct node *node)
 {
     static const struct session_limits limits = {

@@ -196,6 +196,9 @@ static void on_end(void *owner, struct grpc_client_call *call, const struct grpc
         if (slice_is(pair.name, "lockstep-position")) text_copy(seen->position, sizeof seen->position, pair.value);
         if (slice_is(pair.name, "lockstep-durability"))
             text_copy(seen->durability, sizeof seen->durability, pair.value);
+        if (slice_is(pair.name, "lockstep-time")) text_copy(seen->time, sizeof seen->time, pair.value);
+        if (slice_is(pair.name, "lockstep-key-window-ms"))
+            text_copy(seen->key_window, sizeof seen->key_window, pair.value);
         if (slice_is(pair.name, "lockstep-repeated")) text_copy(seen->repeated, sizeof seen->repeated, pair.value);
         if (slice_is(pair.name, "lockstep-retry-after-ms"))
             text_copy(seen->retry_after, sizeof seen->retry_after, pair.value);

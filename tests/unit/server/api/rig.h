@@ -26,6 +26,7 @@ struct client_call {
     bool from_server;
     char message[400];
     char leader[80], retry_after[16], outcome[32], cause[16], code[16], error[360], repeated[8]; /* trailers */
+    char time[24], key_window[24];
     char cluster_id[24], position[24], durability[8];
 };
 

@@ -189,6 +189,29 @@ TEST_LOOP(answer_of_the_table_of_keys_says_what_became_of_the_command, 0, sizeof
     ck_assert_str_eq(call->outcome, key_answers[_i].outcome);
 }
 
+TEST_LOOP(client_of_a_dated_key_is_told_the_time_if_its_date_is_wrong, 0, 2)
+{
+    struct client_call *call =
+        start_with_key(0, COUNTER "Add", _i == 0 ? "lockstep-1800000000000-a" : "lockstep-1800000060000-a", 1, "xx");
+    ck_assert_uint_eq(newest()->command.key_date_ms, UINT64_C(1800000000000) + 60000 * (unsigned)_i);
+    fake_answer(&rig.node, 1, 0);
+    RIG_RUN_UNTIL(&rig, call->ends == 1);
+    ck_assert_int_eq(call->status, GRPC_OK);
+    ck_assert_str_eq(call->time, _i == 0 ? "" : "1800000000000");
+}
+
+TEST(key_that_is_too_old_has_an_unknown_outcome_and_learns_the_window) /* E12 */
+{
+    const uint64_t window_ns = LOCKSTEP_SECONDS(8);
+    struct client_call *call = start_with_key(0, COUNTER "Add", "lockstep-1800000000000-a", 1, "xx");
+    fake_reply(&rig.node, sessions_key_rejection(KEY_TOO_OLD, &window_ns));
+    RIG_RUN_UNTIL(&rig, call->ends == 1);
+    ck_assert_int_eq(call->status, GRPC_OUT_OF_RANGE);
+    ck_assert_str_eq(call->outcome, "");
+    ck_assert_str_eq(call->time, "1800000000000");
+    ck_assert_str_eq(call->key_window, "8000");
+}
+
 TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0, 4) /* E11 */
 {
     struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "xx");

@@ -125,6 +125,20 @@ TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0
     ck_assert_str_eq(call->message, _i == 0 ? "" : CALL_REPEATED_REFUSAL "why");
 }
 
+TEST(ask_has_the_date_of_its_key_in_the_request_and_keeps_the_id) /* E12 */
+{
+    static const char key[] = "lockstep-1800000000000-a";
+    start(KIND_ASK, PLACE, 0, METADATA("idempotency-key", key));
+
+    const struct node_command *command = &fake_oldest(&rig.node)->command;
+    struct pb_ask_request ask;
+    ck_assert(pb_read(slice_of_bytes(command->payload, command->payload_bytes), &ask));
+    ck_assert_uint_eq(ask.key_date_ms, UINT64_C(1800000000000));
+    ck_assert_uint_eq(command->key_date_ms, 0);
+    ck_assert_uint_eq(command->seq, key_id_of(NULL, key, strlen(key)).seq);
+    answer(KIND_ASK, slice_of(""));
+}
+
 TEST(key_of_an_ask_may_be_brief_and_the_calls_of_a_worker_have_none) /* E11 */
 {
     const struct key_id id = key_id_of(NULL, "k", 1);

@@ -338,7 +338,7 @@ TEST(forwarded_request_counts_as_memory_of_the_node_after_its_call_has_ended) /*
 {
     static char fields[200000];
     const struct pb_ask_request ask = {
-        slice_of("order/1"), slice_of("place"), {memset(fields, ' ', sizeof fields), sizeof fields}, 0};
+        slice_of("order/1"), slice_of("place"), {memset(fields, ' ', sizeof fields), sizeof fields}, 0, 0};
     static char bytes[sizeof fields + 64];
     struct grpc_client_call *call;
     client->calls[0] = (struct client_call){0};

@@ -301,7 +301,10 @@ TEST(a_bucket_takes_along_its_timers_jobs_keys_replies_and_dead_letters) /* SH1 
 TEST(a_repeated_key_names_a_place_in_the_log_of_its_new_shard) /* SH1 */
 {
     char bytes[32];
-    const char *end = pb_write(bytes, &(struct pb_ask_request){slice_of("pad/0"), slice_of("pad"), slice_of("{}"), 0});
+    const char *end = pb_write(bytes, &(struct pb_ask_request){.address = slice_of("pad/0"),
+                                                               .message = slice_of("pad"),
+                                                               .fields = slice_of("{}"),
+                                                               .below_epoch = 0});
     const struct lockstep_command command = {.kind = KIND_ASK,
                                              .session = UINT64_C(1) << 63,
                                              .seq = 9,
@@ -368,8 +371,10 @@ TEST(a_bucket_with_a_changed_byte_is_declined) /* SH7 */
 
 static int32_t pad_below_epoch(uint32_t cluster, uint64_t epoch)
 {
-    return rig_call(cluster, KIND_ASK,
-                    &(struct pb_ask_request){slice_of("pad/0"), slice_of("pad"), slice_of(""), epoch});
+    return rig_call(
+        cluster, KIND_ASK,
+        &(struct pb_ask_request){
+            .address = slice_of("pad/0"), .message = slice_of("pad"), .fields = slice_of(""), .below_epoch = epoch});
 }
 
 TEST(a_request_that_names_an_epoch_stays_refused_when_its_bucket_comes_back) /* SH8 */

@@ -189,6 +189,19 @@ static void step_as(const char *text)
     machine->client = sscanf(text, "as %23s", client) == 1 ? client : NULL;
 }
 
+static void print_reply_or_key(void)
+{
+    const char *verdict = NULL;
+    if (machine->recalled == RUNTIME_KEY_SHARE_NEAR) verdict = "half of the share is used";
+    if (machine->recalled == RUNTIME_KEY_SHARE_USED) verdict = "the share is used";
+    if (machine->recalled == RUNTIME_KEY_TOO_OLD) verdict = "the key is too old";
+
+    if (verdict == NULL)
+        print_reply();
+    else if (output != NULL)
+        fprintf(output, "  %s\n", verdict);
+}
+
 static void step(const char *line, size_t bytes)
 {
     char text[24] = "", verb[sizeof text] = "";
@@ -206,11 +219,13 @@ static void step(const char *line, size_t bytes)
                           request);
         if (line[0] == '?' || is_without_effect()) lk_assert(direct_hash(machine).low == before);
         if (line[0] == '?') check_target(request);
-        print_reply();
+        print_reply_or_key();
     }
     if (strcmp(verb, "as") == 0) step_as(text);
     if (strcmp(verb, "key") == 0) machine->key = number;
     if (strcmp(verb, "brief") == 0) machine->is_key_brief = number != 0;
+    if (strcmp(verb, "date") == 0) machine->key_date_ms = number * 1000;
+    if (strcmp(verb, "retention") == 0) machine->key_retention_ns = twin->key_retention_ns = LOCKSTEP_SECONDS(number);
     if (strcmp(verb, "tick") == 0) step_tick(LOCKSTEP_TICK, number);
     if (strcmp(verb, "skipped") == 0) step_tick(LOCKSTEP_TICK_AFTER_SKIP, number);
     if (strcmp(verb, "outage") == 0) step_resume(machine->time_ns + LOCKSTEP_SECONDS(number));

@@ -10,7 +10,7 @@
 static const char *const names[] = {"text",        "records",     "turns",    "messages", "timers",
                                     "supervision", "jobs",        "upgrades", "waiting",  "identity",
                                     "quota",       "answers",     "outages",  "owners",   "keys",
-                                    "replies",     "idempotency", "rules",    "lists"};
+                                    "replies",     "idempotency", "rules",    "lists",    "key_retention"};
 
 TEST_LOOP(transcript_is_true, 0, sizeof names / sizeof names[0])
 {

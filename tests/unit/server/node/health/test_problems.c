@@ -304,6 +304,52 @@ static void clocks_set_back(bool on)
     for (unsigned i = 0; i < node_count; i++) cluster_wall_clock(cluster, i, on ? -(int64_t)HOUR : 0);
 }
 
+static void set_key_retention(uint32_t seconds)
+{
+    expect_done(operate(leader_of(cluster), (struct node_machine_request){.action = NODE_MACHINE_KEY_RETENTION,
+                                                                          .key_retention_s = seconds}));
+}
+
+static void keys_sent(unsigned count, bool on)
+{
+    for (unsigned number = 0; on && number < count; number++) {
+        const struct key_id id = key_id_of("bulk", &number, sizeof number);
+        (void)outcome_of(cluster_propose_as(
+            cluster, leader, (struct node_command){.session = id.session, .seq = id.seq, .client = "bulk"}));
+    }
+    if (!on) set_key_retention(60);
+}
+
+static void many_keys(bool on)
+{
+    keys_sent(9, on);
+}
+
+static void too_many_keys(bool on)
+{
+    keys_sent(17, on);
+}
+
+static void just_upgraded(bool on)
+{
+    if (!on) {
+        set_key_retention(600);
+        return;
+    }
+
+    finish();
+    cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = 1});
+    for (unsigned i = 0; i < node_count; i++) {
+        cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL_MIN, FORMAT_LEVEL_MIN}});
+        start_node(i);
+        cluster_build_install(cluster, i, (struct node_build){0});
+    }
+    ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+    expect_done(raise_level());
+}
+
 static void certificate_old(bool on)
 {
     static const struct node_owner_warning warning = {PROBLEM_CERTIFICATE_EXPIRING, "this node's certificate expires",
@@ -691,6 +737,10 @@ static const struct {
     {PROBLEM_CLIENT_LIMIT_NEAR, many_clients, LEVEL_WARN, 1,
      "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise "
      "limits.connections.|lockstep status --clients --to nF:1"},
+    {PROBLEM_KEY_RETENTION_INHERITED, just_upgraded, LEVEL_OK, 1, "|lockstep cluster key-retention 10m"},
+    {PROBLEM_KEY_SHARE_NEAR, many_keys, LEVEL_WARN, 1, "client bulk has used half of its share of idempotency keys"},
+    {PROBLEM_KEYS_REJECTED, too_many_keys, LEVEL_WARN, 1,
+     "client bulk has used its share of idempotency keys, which are kept for 10m"},
     {PROBLEM_UPGRADE_OPEN, two_builds, LEVEL_OK, 1, "nO runs 0.4.0 (aaa), and nF runs 0.4.0 (bbb).|Restart the nodes"},
     {PROBLEM_BUILD_DIFFERS, build_differs, LEVEL_WARN, 1, "and its replica has differed.|Stop the rollout"},
     {PROBLEM_BUILD_TOO_OLD, old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},

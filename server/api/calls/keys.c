@@ -1,0 +1,42 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* keys.c - tells a client why its idempotency key was rejected, and what to do. Thread: loop. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/api/calls/calls.h"
+
+const char *key_error_text(const struct api *api, int error, char scratch[API_ERROR_TEXT_BYTES_MAX])
+{
+    if (error == LOCKSTEP_EWINDOW)
+        return "the date of this idempotency-key is too old to tell whether an earlier copy was applied; query the "
+               "state, and check this client's clock";
+
+    snprintf(scratch, API_ERROR_TEXT_BYTES_MAX,
+             "this client has used its share of idempotency keys, which are kept for %s; send fewer, or send dated "
+             "keys (lockstep-MILLISECONDS-RANDOM), or have an operator check `lockstep status`",
+             text_write_duration(node_key_retention_ns(api->node)).text);
+    return scratch;
+}
+
+void call_fail_for_key(struct call *call, const struct reply *reply)
+{
+    char scratch[API_ERROR_TEXT_BYTES_MAX];
+    const char *text = key_error_text(call_api(call), reply->error, scratch);
+
+    /* Each attempt goes through the log, so ask for a long pause. */
+    if (reply->error == LOCKSTEP_EFULL) {
+        call_fail_full(call, text);
+        return;
+    }
+
+    /* A call that is younger than the window cannot have been applied, so its client may take a new key (E12). */
+    uint64_t window_ns = 0;
+    char window[24];
+    if (reply->body_bytes == sizeof window_ns) memcpy(&window_ns, reply->body, sizeof window_ns);
+    snprintf(window, sizeof window, "%" PRIu64, window_ns / API_MS);
+
+    const struct grpc_pair pair = {slice_of("lockstep-key-window-ms"), slice_of(window)};
+    call_finish_with(call, GRPC_OUT_OF_RANGE, text, &pair, 1);
+}

@@ -1,0 +1,93 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* key_id.c - see key_id.h. */
+#include "statemachine/runner/key_id.h"
+
+#include <string.h>
+#include <sys/param.h>
+
+#include <xxhash.h>
+
+#include "base/assert.h"
+#include "lockstep/errors.h"
+#include "lockstep/machine.h"
+#include "lockstep/wire.h"
+#include "proto/log/entry.h"
+#include "storage/directory/version_file.h"
+
+/* Hash a protobuf message regardless of the order of its fields and map entries. The hash must survive an upgrade,
+ * so descriptors cannot be used. Instead, any well-formed bytes count as a message, and a message with exactly the
+ * fields 1 and 2 counts as a map entry. */
+static uint64_t key_message_hash(const uint8_t *bytes, size_t count, unsigned depth_left, bool *ret_is_entry)
+{
+    struct lockstep_wire wire = lockstep_wire_of(bytes, count);
+    struct lockstep_wire_field field;
+    uint64_t sum = 0, numbers = 0, field_count = 0, index = 0;
+    int rc = LOCKSTEP_EINVAL;
+
+    /* First pass: find out whether the bytes parse as a message. Anything else is hashed as opaque bytes. */
+    while (depth_left > 0) {
+        rc = lockstep_wire_next(&wire, &field);
+        if (rc != 1) break;
+        numbers += field.number;
+        field_count++;
+    }
+    *ret_is_entry = rc == 0 && field_count == 2 && numbers == 1 + 2;
+    if (rc != 0) return XXH3_64bits(bytes, count);
+
+    /* Second pass: add up the fields' hashes, so that their order does not matter. */
+    wire = lockstep_wire_of(bytes, count);
+    for (uint32_t previous = 0; lockstep_wire_next(&wire, &field) == 1; previous = field.number) {
+        bool is_entry = false;
+        if (field.type == LOCKSTEP_WIRE_BYTES)
+            field.value = key_message_hash(field.bytes, field.count, depth_left - 1, &is_entry);
+
+        /* Order does matter within a repeated field, unless the elements are map entries. */
+        index = field.number == previous ? index + 1 : 0;
+        const uint64_t parts[] = {field.number, field.type, is_entry ? 0 : index, field.value};
+        sum += XXH3_64bits(parts, sizeof parts);
+    }
+
+    return sum;
+}
+
+uint64_t key_call_hash(const uint8_t *payload, size_t bytes)
+{
+    enum { DEPTH_MAX = 16 };
+    const size_t path_bytes = bytes > 0 ? MIN(strnlen((const char *)payload, bytes) + 1, bytes) : 0;
+    return XXH3_64bits_withSeed(payload, path_bytes,
+                                key_message_hash(payload + path_bytes, bytes - path_bytes, DEPTH_MAX, &(bool){false}));
+}
+
+struct key_id key_id_of(const char *client, const void *text, size_t text_bytes)
+{
+    lk_assert(text_bytes <= KEY_TEXT_BYTES_MAX);
+
+    /* Hash the client's name with the key, so that two clients can choose the same key. The name is padded to a
+     * fixed width; otherwise client "ab" with key "c" would collide with client "a" with key "bc". */
+    uint8_t bytes[COMMAND_CLIENT_BYTES_MAX + KEY_TEXT_BYTES_MAX] = {0};
+    if (client != NULL) memcpy(bytes, client, strnlen(client, COMMAND_CLIENT_BYTES_MAX));
+    memcpy(bytes + COMMAND_CLIENT_BYTES_MAX, text, text_bytes);
+
+    struct key_id id;
+    const struct version_id digest = version_id_of(bytes, COMMAND_CLIENT_BYTES_MAX + text_bytes);
+    memcpy(&id, digest.sha256, sizeof id);
+
+    /* Bit 63 distinguishes a key from a session, and seq 0 is not valid in a command. */
+    return (struct key_id){(id.session & ~LOCKSTEP_KEY_IS_BRIEF) | UINT64_C(1) << 63, id.seq | 1};
+}
+
+uint64_t key_text_date_ms(const char *text, size_t text_bytes)
+{
+    static const char prefix[] = "lockstep-";
+    enum { DATE_AT = sizeof prefix - 1, DATE_END = DATE_AT + 13 };
+    if (text_bytes <= DATE_END || memcmp(text, prefix, DATE_AT) != 0 || text[DATE_END] != '-') return 0;
+
+    uint64_t date_ms = 0;
+    for (size_t i = DATE_AT; i < DATE_END; i++) {
+        if (text[i] < '0' || text[i] > '9') return 0;
+        date_ms = date_ms * 10 + (uint64_t)(text[i] - '0');
+    }
+
+    /* A seq has space for dates until the year 2109. */
+    return date_ms >> (64 - KEY_DATE_SHIFT) == 0 ? date_ms : 0;
+}

@@ -1,0 +1,116 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_keys.c - idempotency keys over whole nodes: the retention, the change of level, and the time (E11, E12). */
+#include "tests/unit/server/node/machines.h"
+
+TEST_FIXTURE(NULL, finish);
+
+static uint32_t propose_key(unsigned i, unsigned number, uint64_t date_ms)
+{
+    const struct key_id id = key_id_of("ann", &number, sizeof number);
+    return cluster_propose_as(
+        cluster, i,
+        (struct node_command){.session = id.session, .seq = id.seq, .key_date_ms = date_ms, .client = "ann"});
+}
+
+static uint64_t wall_ms(void)
+{
+    return cluster_wall_ns(cluster) / CLUSTER_MS;
+}
+
+static int set_retention(uint32_t seconds)
+{
+    return operate(leader_of(cluster),
+                   (struct node_machine_request){.action = NODE_MACHINE_KEY_RETENTION, .key_retention_s = seconds});
+}
+
+static void install_builds(uint32_t level)
+{
+    for (unsigned i = 0; i < node_count; i++)
+        cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL_MIN, level}});
+}
+
+/* A cluster that was bootstrapped at the previous level, and is ready to be finalized. */
+static void begin_upgraded(void)
+{
+    struct cluster_options options = {
+        .nodes = node_count = 3, .seed = unit_seed(1), .sessions = cluster_session_limits()};
+    options.sessions.keys_max = 4;
+    cluster = cluster_open(&options);
+    install_builds(FORMAT_LEVEL_MIN);
+    for (unsigned i = 0; i < node_count; i++) start_node(i);
+    ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+
+    install_builds(FORMAT_LEVEL);
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+    leader = leader_of(cluster);
+    follower = (leader + 1) % node_count;
+}
+
+TEST(retention_of_a_new_cluster_can_be_changed_within_limits_and_survives_a_restart)
+{
+    begin();
+    expect_done(set_retention(0));
+    ck_assert_str_eq(result.text, "idempotency keys are kept for at least 10m");
+    expect_refusal(set_retention(9), "from 10s to 1h");
+    expect_refusal(set_retention(3601), "from 10s to 1h");
+    expect_done(set_retention(3600));
+
+    fill_log();
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+    for (unsigned i = 0; i < node_count; i++) ck_assert_uint_eq(node_key_retention_ns(cluster_node(cluster, i)), HOUR);
+}
+
+TEST(upgrade_keeps_the_keys_and_the_old_retention_until_the_operator_sets_one)
+{
+    begin_upgraded();
+    expect_refusal(set_retention(600), "finalize-upgrade");
+    const uint32_t first = propose_key(follower, 0, wall_ms());
+    const log_position position = outcome_of(first).position;
+
+    expect_done(raise_level());
+    cluster_run(cluster, SECOND);
+    expect_words(warnings_of(leader), "idempotency keys are guaranteed for only 1m");
+    for (unsigned number = 1; number < 20; number++)
+        ck_assert_int_eq(outcome_of(propose_key(number % 3, number, wall_ms() + number)).state, PROPOSAL_APPLIED);
+    ck_assert_uint_eq(outcome_of(cluster_propose_again(cluster, first, follower, true)).position, position);
+
+    expect_done(set_retention(60));
+    ck_assert_str_eq(warnings_of(leader), "");
+    expect_healthy(CLUSTER_V1);
+}
+
+TEST(follower_that_has_missed_the_upgrade_cannot_bring_an_evicted_key_back) /* E12 */
+{
+    begin_upgraded();
+    const struct node_machine_request finalize = {.action = NODE_MACHINE_FINALIZE_UPGRADE};
+    cluster_pause(cluster, follower, true);
+    expect_done(operate(leader, finalize));
+
+    const uint32_t first = propose_key(leader, 0, wall_ms());
+    for (unsigned number = 1; number <= 4; number++)
+        ck_assert_int_eq(outcome_of(propose_key(leader, number, wall_ms() + number)).state, PROPOSAL_APPLIED);
+
+    const uint32_t stale = cluster_propose_again(cluster, first, follower, true);
+    cluster_pause(cluster, follower, false);
+    ck_assert_int_eq(outcome_of(stale).error, LOCKSTEP_EUNAVAILABLE);
+
+    cluster_run(cluster, SECOND);
+    ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, first, follower, true)).error, LOCKSTEP_EWINDOW);
+    expect_words(warnings_of(leader), "the client ann has sent an idempotency key whose date is too old");
+}
+
+TEST(node_tells_the_time_of_the_majority_only_for_a_wrong_date)
+{
+    begin();
+    cluster_wall_clock(cluster, follower, (int64_t)HOUR);
+    cluster_run(cluster, 20 * SECOND);
+
+    const struct node *node = cluster_node(cluster, follower);
+    ck_assert_uint_eq(node_key_time_ms(node, wall_ms(), false), 0);
+    for (int64_t error_ms = -60000; error_ms <= 60000; error_ms += 120000) {
+        const uint64_t time_ms = node_key_time_ms(node, wall_ms() + (uint64_t)error_ms, false);
+        ck_assert(time_ms <= wall_ms() && time_ms + 100 > wall_ms());
+    }
+}
