@@ -181,8 +181,8 @@ proto_root() {
 # Print the include directory for each import of the inspected file that refers to a file among the arguments.
 import_roots() {
     filter_descriptors imports | while read -r import; do
-        for source; do
-            case /$source in */"$import") realpath -s "${source%"$import"}." ;; esac
+        for candidate; do
+            case /$candidate in */"$import") realpath -s "${candidate%"$import"}." ;; esac
         done
     done
 }
