@@ -579,6 +579,10 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
         stubs_answered(world, tag, outcome);
         return;
     }
+    if ((tag & SIM_OVERLOAD) != 0) {
+        overload_answered(world, tag, outcome);
+        return;
+    }
     if ((tag & SIM_KEEPER) != 0) {
         trace_event(&world->trace, world->now_ns, m->i, TRACE_KEPT, tag & ~SIM_KEEPER,
                     (uint64_t)(int64_t)outcome->error);

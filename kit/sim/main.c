@@ -37,7 +37,7 @@ enum { SEED_CPU_SECONDS_MAX = 300, SEED_WALL_SECONDS_MAX = 3600 };
 struct options {
     const char *machine, *second, *commands, *queries;
     uint64_t first_seed, seeds, minutes;
-    bool one_seed, only_slow, only_sustained, trace, verbose, brief, keep_going;
+    bool one_seed, only_slow, only_sustained, only_overload, trace, verbose, brief, keep_going;
     unsigned jobs;
 };
 
@@ -91,6 +91,7 @@ static void usage(FILE *to)
           "  --queries FILE     the same for queries\n"
           "  --slow             with kv: no faults, but slow disks, CPUs or links in every seed\n"
           "  --sustained        with kv: no faults, but a bulk load on disks with little bandwidth\n"
+          "  --overload         with kv: more commands than the cluster can apply, also while the leader fails\n"
           "  --jobs N           the number of worker processes (default: the number of CPUs)\n"
           "  --keep-going       continue after a failed seed\n"
           "  --trace            print every event\n"
@@ -124,6 +125,7 @@ static const char *death_reason(int signal_number)
 static const char *sim_mode_option(void)
 {
     if (options.only_sustained) return " --sustained";
+    if (options.only_overload) return " --overload";
     return options.only_slow ? " --slow" : "";
 }
 
@@ -193,6 +195,7 @@ static void seed_run_and_count(uint64_t seed)
     if (workload_calls(workload) != NULL) plan_use_own_service(&plan);
     if (options.only_slow) plan_only_slow(&plan);
     if (options.only_sustained) plan_only_sustained(&plan);
+    if (options.only_overload) plan_only_overload(&plan);
 
     seed_now = seed;
     if (options.one_seed || options.trace) {
@@ -624,6 +627,7 @@ static bool sim_read_options(int argc, char **argv)
         {"keep-going", no_argument, NULL, 'k'},
         {"slow", no_argument, NULL, 'S'},
         {"sustained", no_argument, NULL, 'U'},
+        {"overload", no_argument, NULL, 'O'},
         {"trace", no_argument, NULL, 'T'},
         {"verbose", no_argument, NULL, 'v'},
         {"brief", no_argument, NULL, 'b'},
@@ -653,6 +657,7 @@ static bool sim_read_options(int argc, char **argv)
         case 'j': good = sim_parse_number(optarg, &jobs); break;
         case 'k': options.keep_going = true; break;
         case 'S': options.only_slow = true; break;
+        case 'O': options.only_overload = true; break;
         case 'U': options.only_sustained = true; break;
         case 'T':
             options.trace = true;
@@ -689,7 +694,7 @@ int main(int argc, char **argv)
         fprintf(stderr, "lockstep-sim: %s\n", why);
         return 2;
     }
-    if ((options.only_slow || options.only_sustained) && (!runs_machine("kv") || options.commands != NULL)) {
+    if (sim_mode_option()[0] != 0 && (!runs_machine("kv") || options.commands != NULL)) {
         fprintf(stderr, "lockstep-sim:%s sets the load itself, so it needs --machine kv.so and no --commands\n",
                 sim_mode_option());
         return 2;
@@ -737,7 +742,7 @@ int main(int argc, char **argv)
         summary_print(now_us(CLOCK_MONOTONIC) - begin_us);
     if (shared->failed == 0) summary_warn_of_methods();
 
-    if (options.only_sustained) return shared->failed == 0 ? 0 : 1;
+    if (options.only_sustained || options.only_overload) return shared->failed == 0 ? 0 : 1;
     if (options.only_slow) return shared->failed == 0 && !slowness_is_untested() ? 0 : 1;
     if (shared->failed != 0) return 1;
 

@@ -55,6 +55,7 @@ lib_simulator = static_library(
   'nodes.c',
   'notes.c',
   'observers.c',
+  'overload.c',
   'plan.c',
   'query_time.c',
   'run.c',
@@ -72,13 +73,13 @@ lib_simulator = static_library(
   'witness.c',
   'workload.c',
   'world.c',
-  dependencies: [dep_sim_host, dep_client],
+  dependencies: [dep_sim_host, dep_client, dep_pacer],
   include_directories: inc,
 )
 dep_simulator = declare_dependency(
   include_directories: inc,
   link_with: lib_simulator,
-  dependencies: [dep_sim_host, dep_client],
+  dependencies: [dep_sim_host, dep_client, dep_pacer],
 )
 lockstep_sim = executable('lockstep-sim', 'main.c', dependencies: dep_simulator, install: true, export_dynamic: false)
 if writes_manuals

@@ -366,6 +366,33 @@ void plan_only_sustained(struct sim_plan *plan)
                                               .bytes_per_second = MEMTABLES_PER_SECOND * memtable_bytes};
 }
 
+void plan_only_overload(struct sim_plan *plan)
+{
+    struct random r;
+    random_seed(&r, plan->seed ^ UINT64_C(0x62757379));
+
+    plan_only_slow(plan);
+    plan->slow.happens = plan->has_service = false;
+    plan->clone_ns = 0;
+    plan->overload = (struct plan_overload){.command_ns = plan_log_uniform(&r, 2 * SIM_MS, 100 * SIM_MS),
+                                            .link_ns = plan_log_uniform(&r, 100 * SIM_US, 50 * SIM_MS),
+                                            .percent = (uint32_t)random_between(&r, 200, 1000),
+                                            .nodes = (uint32_t)random_between(&r, 1, plan->nodes),
+                                            .flows = (uint32_t)random_between(&r, 1, 8)};
+
+    /* The state machine is the only bottleneck. */
+    plan->delay_ns_min = plan->delay_ns_max = plan->overload.link_ns;
+    plan->election_timeout_ns = SIM_S;
+    plan->heartbeat_ns = 200 * SIM_MS;
+    plan->loss_per_1000 = 0;
+    plan->snapshot_work_ns = 0;
+    for (unsigned i = 0; i < plan->nodes; i++) plan->memtable_bytes[i] = plan->ring_bytes;
+    for (unsigned thread = 0; thread < NODE_THREADS; thread++) {
+        plan->work_ns_min[thread] = 10 * SIM_US;
+        plan->work_ns_max[thread] = 50 * SIM_US;
+    }
+}
+
 void plan_use_own_service(struct sim_plan *plan)
 {
     plan->has_service = plan->has_stubs = false;
@@ -478,6 +505,9 @@ void plan_print(const struct sim_plan *plan, FILE *to)
 
     for (unsigned i = 0; i < plan->nodes; i++)
         fprintf(to, "%s%" PRIu64, i == 0 ? " memtables=" : ",", plan->memtable_bytes[i]);
+    if (plan->overload.command_ns != 0)
+        fprintf(to, " overload(command=%" PRIu64 "us load=%u%% nodes=%u flows=%u)", plan->overload.command_ns / SIM_US,
+                plan->overload.percent, plan->overload.nodes, plan->overload.flows);
     if (plan->sustained.keys != 0)
         fprintf(to, " sustained(keys=%u value=%u)", plan->sustained.keys, plan->sustained.value_bytes);
     if (plan->has_service) fprintf(to, " service keys=%u", plan->sessions.keys_max);

@@ -71,6 +71,14 @@ struct plan_sustained {
     uint64_t bytes_per_second;
 };
 
+/* The load of the overload phase. */
+struct plan_overload {
+    uint64_t command_ns;   /* 0 = there is no such phase */
+    uint64_t link_ns;      /* the longest delay of a message */
+    uint32_t percent;      /* the greedy client offers this much of the capacity */
+    uint32_t nodes, flows; /* to which that client sends; per node */
+};
+
 struct sim_plan {
     uint64_t seed;
     uint32_t format_level, next_format_level; /* at bootstrap, and the highest level of a new build */
@@ -145,6 +153,7 @@ struct sim_plan {
 
     struct plan_slowness slow;
     struct plan_sustained sustained;
+    struct plan_overload overload;
 
     bool lying_disk; /* the canary */
 };
@@ -159,6 +168,8 @@ void plan_only_slow(struct sim_plan *plan);
 
 /* Take all faults out of a plan, and give it the sustained phase. */
 void plan_only_sustained(struct sim_plan *plan);
+/* The same for the overload phase, which has faults of its own. */
+void plan_only_overload(struct sim_plan *plan);
 
 /* Let the clients call the state machine's own service, in place of the witness's. */
 void plan_use_own_service(struct sim_plan *plan);

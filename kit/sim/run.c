@@ -10,6 +10,7 @@
  *   promise    in a fifth of the seeds, voters are taken away to test may_fail; then the histories are judged
  *   slow       in a third of the seeds with kv, disks, CPUs or links stay slow, and progress is still required
  *   sustained  on request, clients write as fast as a slow disk allows
+ *   overload   on request, a client offers more than the state machine can apply, also while the leader fails
  *   drain      for the accounts and the locks, the limits are lifted, and no work and no caller may wait any longer
  *   anew       if the cluster has outgrown the first file, that file's nodes are emptied and restart with it
  *   outage     with durability "os", in half of the seeds instead: all hosts go down, and nothing may be deleted */
@@ -290,6 +291,14 @@ static void run_sustained(struct world *world)
     (void)health_settle(world, true, run_progress_bound_ns(world));
 }
 
+static void run_overload(struct world *world)
+{
+    run_enter_phase(world, "overload", 30);
+    overload_run(world);
+    run_until_progress(world, "the nodes");
+    (void)health_settle(world, true, run_progress_bound_ns(world));
+}
+
 /* Only for the simulator's own state machines, which tolerate any query. */
 static void run_idle(struct world *world)
 {
@@ -428,6 +437,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     if (random_chance(&world->random, 1, 5) && run_has_stable_members(world)) run_promise(world);
     if (plan->slow.happens && run_has_stable_members(world)) run_slow(world);
     if (plan->sustained.keys != 0) run_sustained(world);
+    if (plan->overload.command_ns != 0) run_overload(world);
     if (world->audit.has_accounts || world->audit.has_locks) {
         run_idle(world);
         run_drain(world);

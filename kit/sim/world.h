@@ -443,6 +443,7 @@ struct world {
 
     struct keeper keeper;
     struct stubs stubs;
+    struct overload *overload; /* during that phase */
     struct watcher watchers[SIM_WATCHERS_MAX];
     unsigned watcher_count;
     uint64_t watchers_due_ns;
@@ -855,6 +856,13 @@ void health_expect_refusal(struct world *world, uint64_t bound_ns);
 /* slow.c */
 /* Run the slow phase (L12 to L15, A34). The clients must be working, and nothing else may be broken. */
 void slow_run(struct world *world);
+
+/* overload.c */
+#define SIM_OVERLOAD (UINT64_C(1) << 59) /* this bit of a command's tag: a client of the overload phase asked */
+
+/* Run the overload phase (L18 to L20). All members must be running, and the other clients must rest. */
+void overload_run(struct world *world);
+void overload_answered(struct world *world, uint64_t tag, const struct reply *outcome);
 
 /* sustained.c */
 /* Run the sustained phase (L16). All members must be running, and the clients must be working. */

@@ -204,11 +204,11 @@ uint64_t node_commit_estimate_ns(const struct node *node)
     const uint64_t round_trip_ns = node_majority_round_trip_ns(&node->replication);
     const uint64_t commit_ns = round_trip_ns + node_worker_wait_ns(&node->apply, NODE_WORKER_JOURNAL);
 
-    /* Only the leader sees the other members' disks. A follower's commands also travel to the leader and back. */
+    /* Only the leader sees the other members' disks. A follower's commands first travel to the leader. */
     if (raft_is_leader(node->raft)) return MAX(commit_ns, raft_commit_latency_ns(node->raft));
 
     const unsigned leader = node_leader(node);
-    return commit_ns + (leader < RAFT_MEMBERS_MAX ? node_round_trip_ns(&node->replication, leader) : 0);
+    return commit_ns + (leader < RAFT_MEMBERS_MAX ? node_round_trip_ns(&node->replication, leader) / 2 : 0);
 }
 
 uint32_t node_retry_after_ms(const struct node *node)

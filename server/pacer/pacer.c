@@ -67,11 +67,11 @@ static void pacer_requeue(struct pacer_group *flow)
 
 /* --- windows --- */
 
-/* How many commands are answered within period_ns, in fractions of an answer, if the recent ones took took_ns. The
- * clock may count only milliseconds, so one is added. */
-static uint64_t pacer_answers_within(const struct pacer_group *group, uint64_t took_ns, uint64_t period_ns)
+/* How many commands are answered within period_ns, if these answers took took_ns. The clock may count only
+ * milliseconds, so one is added. */
+static uint64_t pacer_extrapolate(uint64_t answers, uint64_t took_ns, uint64_t period_ns)
 {
-    return group->answers * period_ns / (took_ns + PACER_MS);
+    return (answers * period_ns / (took_ns + PACER_MS) + PACER_ANSWER / 2) / PACER_ANSWER;
 }
 
 static void pacer_resize_window(const struct pacer *pacer, struct pacer_group *group)
@@ -79,14 +79,17 @@ static void pacer_resize_window(const struct pacer *pacer, struct pacer_group *g
     /* Only the node's window should limit a steady load, because turns share it fairly. The windows of clients and
      * flows are wider. They keep expensive commands from filling a window that cheap commands have opened. */
     const uint64_t period_ns = group->parent == NULL ? pacer->horizon_ns : 2 * pacer->horizon_ns;
-    const uint64_t answers = pacer_answers_within(group, group->busy_ns, period_ns);
 
-    /* Round, and add one. Several nodes feed one log, and the extra command makes their shares converge, like the
-     * additive increase of TCP. */
-    uint64_t window = (answers + PACER_ANSWER / 2) / PACER_ANSWER + 1;
+    /* Several nodes feed one log. The extra command makes their shares converge, like TCP's additive increase. */
+    uint64_t window = pacer_extrapolate(group->answers, group->busy_ns, period_ns) + 1;
 
-    /* A few cheap commands prove little about a large burst (RFC 7661). */
+    /* A few cheap commands prove little about a large burst (RFC 7661). And while the average still remembers cheap
+     * commands, expensive ones must not widen the window. */
     window = MIN(window, (uint64_t)PACER_GROWTH * group->peak);
+    if (window > group->window) {
+        const uint64_t latest = pacer_extrapolate(group->latest_answers, group->latest_ns, period_ns) + 1;
+        window = MAX(group->window, MIN(window, latest));
+    }
 
     window = MAX(window, pacer->options.window_min);
     group->window = (uint32_t)MIN(window, pacer->options.window_max);
@@ -101,7 +104,9 @@ static void pacer_count_time(const struct pacer *pacer, struct pacer_group *grou
         group->busy_ns = pacer->horizon_ns;
     }
 
-    group->busy_ns += now_ns - group->counted_ns;
+    group->latest_answers = 0;
+    group->latest_ns = now_ns - group->counted_ns;
+    group->busy_ns += group->latest_ns;
     group->counted_ns = now_ns;
 }
 
@@ -119,14 +124,15 @@ void pacer_group_open(const struct pacer *pacer, struct pacer_group *group, stru
                       uint64_t bytes_max)
 {
     /* A fraction of an answer in no time allows the first window, and the first real answer outweighs it. */
-    *group = (struct pacer_group){.parent = parent, .bytes_max = bytes_max, .answers = PACER_ANSWER / 16, .peak = 1};
+    *group = (struct pacer_group){
+        .parent = parent, .bytes_max = bytes_max, .window = PACER_GROWTH, .answers = PACER_ANSWER / 16, .peak = 1};
     TAILQ_INIT(&group->queue);
     pacer_resize_window(pacer, group);
 }
 
 void pacer_open(struct pacer *pacer, struct pacer_options options)
 {
-    *pacer = (struct pacer){.turn = NULL};
+    *pacer = (struct pacer){.options = options, .horizon_ns = PACER_BACKLOG_NS};
     pacer_group_open(pacer, &pacer->node, NULL, UINT64_MAX);
     pacer_configure(pacer, options);
 }
@@ -155,7 +161,7 @@ bool pacer_is_in_time(const struct pacer *pacer, const struct pacer_waiter *wait
     if (node->pending == 0 && pacer->turn != waiter) return true;
 
     /* The command is answered after those that are pending. Half of the time is kept as a margin. */
-    return pacer_answers_within(node, node->busy_ns, left_ns / 2) / PACER_ANSWER > node->pending;
+    return pacer_extrapolate(node->answers, node->busy_ns, left_ns / 2) > node->pending;
 }
 
 void pacer_begin(struct pacer *pacer, struct pacer_group *flow, uint64_t bytes, uint64_t now_ns)
@@ -190,11 +196,13 @@ void pacer_finish(struct pacer *pacer, struct pacer_group *flow, uint64_t bytes,
 
     /* Commands are applied in order, so the time since the node's previous answer was spent on this one. */
     const uint64_t cost_ns = now_ns - pacer->node.counted_ns;
+    const uint64_t answer = is_answered ? PACER_ANSWER : 0;
 
     for (struct pacer_group *group = flow; group != NULL; group = group->parent) {
         if (now_ns != group->counted_ns) pacer_count_time(pacer, group, now_ns);
         group->cost_ns += cost_ns;
-        if (is_answered) group->answers += PACER_ANSWER;
+        group->answers += answer;
+        group->latest_answers += answer;
 
         if (group->pending >= group->peak || now_ns - group->peak_ns > PACER_PEAK_NS) {
             group->peak = group->pending;
@@ -240,7 +248,7 @@ static struct pacer_group *pacer_first_group(const struct pacer *pacer, struct p
 
     /* Turns have equal time. With equal counts, cheap commands would be as slow as a neighbour's expensive ones. */
     const uint64_t turn_ns = pacer->horizon_ns / PACER_ROUNDS / parent->queue_length;
-    const uint64_t commands = pacer_answers_within(group, group->cost_ns, turn_ns) / PACER_ANSWER;
+    const uint64_t commands = pacer_extrapolate(group->answers, group->cost_ns, turn_ns);
 
     group->turn_left = (uint32_t)MAX(1, MIN(commands, group->window));
     return group;

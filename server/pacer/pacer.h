@@ -43,6 +43,9 @@ struct pacer_group {
     uint64_t cost_ns;    /* time for which the group's commands were the node's oldest */
     uint64_t counted_ns; /* when busy_ns was last brought up to date */
 
+    /* The answers at counted_ns, and the busy time between them and the previous ones. */
+    uint64_t latest_answers, latest_ns;
+
     uint32_t peak; /* the most commands that were recently pending at an answer */
     uint64_t peak_ns;
 };

@@ -91,12 +91,13 @@ long_seeds() {
     # kv gets a third of the remaining time, and the others share the rest equally.
     minutes_left=$(minutes_until "$end")
     simulate "kv" 3 --machine build/O2/kv.so
-    local others=$((${#simulated_upgrades[@]} + 3))
+    local others=$((${#simulated_upgrades[@]} + 4))
     for upgrade in "${simulated_upgrades[@]}"; do
         machine=build/O2/${upgrade#*=}
         simulate "${upgrade%%=*}" $((others--)) --machine "${machine}1.so" --second "${machine}2.so"
     done
-    simulate "slow hosts" 3 --machine build/O2/kv.so --slow
+    simulate "slow hosts" 4 --machine build/O2/kv.so --slow
+    simulate "overload" 3 --machine build/O2/kv.so --overload
     simulate "sustained load" 2 --machine build/O2/kv.so --sustained
     simulate "a plain state machine" 1 --machine build/O2/counter.so
 }

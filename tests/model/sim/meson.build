@@ -28,6 +28,14 @@ test(
   env: cpu_limit['300s'],
   timeout: blocked_timeout,
 )
+test(
+  'sim_overload',
+  lockstep_sim,
+  args: ['--machine', machine_kv, '--overload', '--seeds', '8'],
+  suite: ['sim'] + slow_suites,
+  env: cpu_limit['300s'],
+  timeout: blocked_timeout,
+)
 # A plain state machine, because kv covers only the managed kind.
 test(
   'sim_counter',

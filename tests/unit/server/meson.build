@@ -134,6 +134,12 @@ test(
   env: process_env,
   timeout: 120,
 )
+test(
+  'server_pacer',
+  executable('test_server_pacer', 'test_pacer.c', dependencies: [dep_pacer, dep_unit]),
+  suite: 'unit',
+  env: test_env,
+)
 api_rig = static_library(
   'api_rig',
   'api/rig.c',

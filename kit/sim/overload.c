@@ -1,0 +1,309 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* overload.c - a greedy client offers several times what the state machine can apply, beside a polite client. Each node
+ * admits their commands through the real pacer, as the API server does. README.md defines the checks:
+ *   L18  the cluster keeps answering at nearly its capacity
+ *   L19  the polite client is served promptly
+ *   L20  no call fails shortly after the burst
+ *
+ * The first burst has no other fault. During the second, the leader crashes, stops or pauses, and only the recovery is
+ * required. A command is announced to the checks when it is proposed, so they also find a rejected one in the log. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/param.h>
+
+#include "base/assert.h"
+#include "kit/sim/world.h"
+#include "server/pacer/pacer.h"
+
+#define OVERLOAD_BURST_NS    (6 * SIM_S)
+#define OVERLOAD_RECOVERY_NS (2 * SIM_S)
+#define OVERLOAD_CALM_NS     (2 * SIM_S) /* watched after the recovery */
+
+enum { OVERLOAD_GREEDY, OVERLOAD_POLITE, OVERLOAD_CLIENTS };
+enum { OVERLOAD_FLOWS = 8, OVERLOAD_CALLS_MAX = 1 << 17, OVERLOAD_GOODPUT_PERCENT = 90 };
+
+struct overload_call {
+    struct pacer_waiter waiter; /* first, so that a waiter can be cast to its call */
+    struct pacer_group *flow;
+    uint64_t began_ns, reject_ns, deadline_ns;
+    uint64_t command_hash;
+    uint8_t client, node;
+    bool is_open;
+};
+
+/* What a node's API server keeps. It is lost with the process. */
+struct overload_port {
+    uint64_t starts; /* of the member, when the pacer was opened */
+    struct pacer pacer;
+    struct pacer_group clients[OVERLOAD_CLIENTS], flows[OVERLOAD_CLIENTS][OVERLOAD_FLOWS];
+};
+
+struct overload {
+    struct world *world;
+    struct overload_port ports[SIM_NODES_MAX];
+    struct overload_call calls[OVERLOAD_CALLS_MAX];
+    uint32_t oldest, count; /* no call before `oldest` is open */
+    uint64_t due_ns[OVERLOAD_CLIENTS];
+
+    /* Since overload_offer() began. */
+    uint64_t offered_since_ns;
+    uint64_t answered;      /* calls of any age that succeeded in time */
+    uint64_t failed;        /* calls of this period */
+    uint64_t polite_ns_max; /* the longest latency of this period; a failure counts as the timeout */
+};
+
+/* The time that a command needs even without a backlog: to a follower, to the leader and to a majority, and back. */
+static uint64_t overload_path_ns(const struct sim_plan *plan)
+{
+    return 4 * plan->overload.link_ns;
+}
+
+static uint64_t overload_timeout_ns(const struct sim_plan *plan)
+{
+    return SIM_S + 8 * overload_path_ns(plan);
+}
+
+static void overload_end_call(struct overload *overload, struct overload_call *call, bool is_answered)
+{
+    const uint64_t now_ns = overload->world->now_ns;
+    const bool has_succeeded = is_answered && now_ns <= call->deadline_ns;
+    call->is_open = false;
+
+    if (has_succeeded) overload->answered++;
+    if (call->began_ns < overload->offered_since_ns) return;
+
+    if (!has_succeeded) overload->failed++;
+    if (call->client == OVERLOAD_POLITE)
+        overload->polite_ns_max =
+            MAX(overload->polite_ns_max, (has_succeeded ? now_ns : call->deadline_ns) - call->began_ns);
+}
+
+/* --- the nodes --- */
+
+static void overload_propose(struct overload *overload, struct overload_call *call)
+{
+    struct world *world = overload->world;
+    struct member *m = &world->members[call->node];
+    const uint64_t number = (uint64_t)(call - overload->calls);
+    char text[48];
+    const int bytes = snprintf(text, sizeof text, "put overload %llu", (unsigned long long)number);
+
+    const struct node_command command = {.payload = (const uint8_t *)text, .payload_bytes = (uint32_t)bytes};
+    const int rc = node_propose(m->host.node, &command, true, SIM_OVERLOAD | number);
+    sim_host_wake(&m->host, NODE_LOOP);
+    if (rc != 0) {
+        overload_end_call(overload, call, false);
+        return;
+    }
+
+    call->command_hash = checks_command_hash(COMMAND_MACHINE, 0, 0, text, command.payload_bytes);
+    checks_attempt(world, call->command_hash, 1);
+    pacer_begin(&overload->ports[call->node].pacer, call->flow, 0, world->now_ns);
+}
+
+/* As turn_ask() in the API server. */
+static void overload_ask(struct overload *overload, struct overload_call *call)
+{
+    const struct pacer *pacer = &overload->ports[call->node].pacer;
+    const uint64_t left_ns = call->deadline_ns - MIN(call->deadline_ns, overload->world->now_ns);
+
+    if (!pacer_is_in_time(pacer, &call->waiter, left_ns))
+        overload_end_call(overload, call, false);
+    else if (pacer_admits(pacer, call->flow, &call->waiter))
+        overload_propose(overload, call);
+    else
+        pacer_wait(call->flow, &call->waiter, false);
+}
+
+void overload_answered(struct world *world, uint64_t tag, const struct reply *outcome)
+{
+    struct overload *overload = world->overload;
+    struct overload_call *call = &overload->calls[tag & ~SIM_OVERLOAD];
+
+    if (outcome->error == 0)
+        checks_told(world, outcome->position, outcome->index, call->command_hash, outcome->code, outcome->body,
+                    outcome->body_bytes);
+    else if (outcome->error != LOCKSTEP_EUNKNOWN)
+        checks_attempt(world, call->command_hash, -1);
+
+    pacer_finish(&overload->ports[call->node].pacer, call->flow, 0, outcome->error == 0, world->now_ns);
+    overload_end_call(overload, call, outcome->error == 0);
+}
+
+static bool overload_port_is_open(const struct overload *overload, unsigned node)
+{
+    const struct member *m = &overload->world->members[node];
+    return m->host.node != NULL && m->starts == overload->ports[node].starts;
+}
+
+static void overload_serve_port(struct overload *overload, const struct member *m)
+{
+    struct overload_port *port = &overload->ports[m->i];
+    if (m->host.node == NULL || world_paused(m)) return;
+
+    const struct pacer_options options = {
+        .commit_ns = node_commit_estimate_ns(m->host.node), .window_min = 1, .window_max = NODE_FORWARDS_MAX / 2};
+    if (!overload_port_is_open(overload, m->i)) {
+        port->starts = m->starts;
+        pacer_open(&port->pacer, options);
+        for (unsigned c = 0; c < OVERLOAD_CLIENTS; c++) {
+            pacer_group_open(&port->pacer, &port->clients[c], &port->pacer.node, UINT64_MAX);
+            for (unsigned f = 0; f < OVERLOAD_FLOWS; f++)
+                pacer_group_open(&port->pacer, &port->flows[c][f], &port->clients[c], UINT64_MAX);
+        }
+    }
+
+    pacer_configure(&port->pacer, options);
+    for (struct pacer_waiter *waiter; (waiter = pacer_next(&port->pacer)) != NULL;)
+        overload_ask(overload, (struct overload_call *)waiter);
+}
+
+/* End the calls that have waited too long, and those whose node has died. */
+static void overload_expire(struct overload *overload)
+{
+    while (overload->oldest < overload->count && !overload->calls[overload->oldest].is_open) overload->oldest++;
+
+    for (uint32_t i = overload->oldest; i < overload->count; i++) {
+        struct overload_call *call = &overload->calls[i];
+        if (!call->is_open) continue;
+
+        if (!overload_port_is_open(overload, call->node)) {
+            overload_end_call(overload, call, false);
+        } else if (call->waiter.group != NULL && overload->world->now_ns >= call->reject_ns) {
+            pacer_leave(&overload->ports[call->node].pacer, &call->waiter);
+            overload_end_call(overload, call, false);
+        }
+    }
+}
+
+/* --- the clients --- */
+
+static void overload_begin_call(struct overload *overload, unsigned client)
+{
+    struct world *world = overload->world;
+    const struct sim_plan *plan = &world->plan;
+    const bool is_greedy = client == OVERLOAD_GREEDY;
+    const unsigned node = (unsigned)random_below(&world->random, is_greedy ? plan->overload.nodes : plan->nodes);
+    const uint64_t flow = is_greedy ? random_below(&world->random, plan->overload.flows) : 0;
+    const uint64_t timeout_ns = (is_greedy ? 1 : 5) * overload_timeout_ns(plan);
+
+    lk_assert(overload->count < OVERLOAD_CALLS_MAX);
+    struct overload_call *call = &overload->calls[overload->count++];
+    *call = (struct overload_call){.flow = &overload->ports[node].flows[client][flow],
+                                   .began_ns = world->now_ns,
+                                   .reject_ns = world->now_ns + pacer_wait_ns_max(timeout_ns),
+                                   .deadline_ns = world->now_ns + timeout_ns,
+                                   .client = (uint8_t)client,
+                                   .node = (uint8_t)node,
+                                   .is_open = true};
+
+    if (!overload_port_is_open(overload, node))
+        overload_end_call(overload, call, false);
+    else if (world_paused(&world->members[node]))
+        pacer_wait(call->flow, &call->waiter, false); /* as in the socket */
+    else
+        overload_ask(overload, call);
+}
+
+/* Let the greedy client offer this percentage of the capacity, and the polite client at most 5 %. The counts of the
+ * outcomes begin anew. */
+static void overload_offer(struct overload *overload, uint64_t percent, uint64_t period_ns)
+{
+    struct world *world = overload->world;
+    const uint64_t command_ns = world->plan.command_ns;
+    const uint64_t intervals_ns[OVERLOAD_CLIENTS] = {command_ns * 100 / percent, MAX(20 * command_ns, 200 * SIM_MS)};
+
+    overload->offered_since_ns = overload->due_ns[OVERLOAD_GREEDY] = world->now_ns;
+    overload->answered = overload->failed = overload->polite_ns_max = 0;
+
+    for (uint64_t step = 0; step < period_ns / SIM_MS; step++) {
+        world_run_until(world, world->now_ns + SIM_MS);
+
+        bool has_lost_port = false;
+        for (unsigned i = 0; i < world->plan.nodes; i++)
+            has_lost_port |= world->members[i].host.node != NULL && !overload_port_is_open(overload, i);
+        if (step % 50 == 0 || has_lost_port) overload_expire(overload);
+
+        for (unsigned i = 0; i < world->plan.nodes; i++) overload_serve_port(overload, &world->members[i]);
+        for (unsigned c = 0; c < OVERLOAD_CLIENTS; c++)
+            for (; overload->due_ns[c] <= world->now_ns; overload->due_ns[c] += intervals_ns[c])
+                overload_begin_call(overload, c);
+    }
+}
+
+/* --- the checks --- */
+
+static void overload_check_burst(struct overload *overload)
+{
+    struct world *world = overload->world;
+    const struct sim_plan *plan = &world->plan;
+
+    /* The windows open, and the queues fill. */
+    overload_offer(overload, plan->overload.percent, overload_timeout_ns(plan));
+    overload_offer(overload, plan->overload.percent, OVERLOAD_BURST_NS);
+
+    const uint64_t possible = OVERLOAD_BURST_NS / plan->command_ns;
+    if (100 * overload->answered < OVERLOAD_GOODPUT_PERCENT * possible)
+        world_violated(world, "L18: %llu calls have succeeded in a burst, where %llu were possible",
+                       (unsigned long long)overload->answered, (unsigned long long)possible);
+
+    /* A call may wait for a place in the window, and then for the backlog. Each node adds a few commands to that. */
+    const uint64_t bound_ns = 400 * SIM_MS + 4 * overload_path_ns(plan) + 4 * plan->command_ns * plan->nodes;
+    if (overload->polite_ns_max > bound_ns)
+        world_violated(world, "L19: a call of the polite client has taken %llu ms, where %llu are allowed",
+                       (unsigned long long)(overload->polite_ns_max / SIM_MS), (unsigned long long)(bound_ns / SIM_MS));
+}
+
+static void overload_check_recovery(struct overload *overload)
+{
+    const uint64_t timeout_ns = overload_timeout_ns(&overload->world->plan);
+    overload_offer(overload, 50, OVERLOAD_RECOVERY_NS);
+    overload_offer(overload, 50, OVERLOAD_CALM_NS + timeout_ns);
+
+    if (overload->failed > 0)
+        world_violated(overload->world, "L20: %llu calls have failed after the burst was over",
+                       (unsigned long long)overload->failed);
+}
+
+static void overload_harm_leader(struct world *world)
+{
+    struct member *leader = world->members;
+    while (leader + 1 < world->members + world->plan.nodes && world_leader(leader) != leader->i) leader++;
+
+    const uint64_t length_ns = random_between(&world->random, 100 * SIM_MS, 2 * SIM_S);
+    switch (random_below(&world->random, 3)) {
+    case 0: world_crash(world, leader->i, false, world->now_ns + length_ns); break;
+    case 1: world_pause(world, leader->i, length_ns); break;
+    default: leader->stopping = true; node_stop(leader->host.node);
+    }
+}
+
+void overload_run(struct world *world)
+{
+    struct sim_plan *plan = &world->plan;
+    const struct sim_plan original = *plan;
+    struct overload *overload = calloc(1, sizeof *overload);
+    lk_assert(overload != NULL);
+
+    overload->world = world;
+    overload->due_ns[OVERLOAD_POLITE] = world->now_ns;
+    world->overload = overload;
+    plan->command_ns = plan->overload.command_ns;
+    plan->fault_length_ns_max = SIM_S; /* until a stopped node starts again */
+
+    overload_offer(overload, 50, 2 * SIM_S);
+    overload_check_burst(overload);
+    overload_check_recovery(overload);
+
+    /* The burst outlasts the election. */
+    overload_offer(overload, plan->overload.percent, SIM_S);
+    overload_harm_leader(world);
+    overload_offer(overload, plan->overload.percent, 2 * SIM_S + 10 * plan->election_timeout_ns);
+    overload_check_recovery(overload);
+
+    /* The nodes must answer the last commands before their calls are freed. */
+    *plan = original;
+    world_run_until(world, world->now_ns + 5 * overload_timeout_ns(plan));
+    world->overload = NULL;
+    free(overload);
+}
