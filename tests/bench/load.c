@@ -10,7 +10,7 @@
  * With `transfers`, a put of kv is a command of ledger.c instead, and `keys` is the number of accounts.
  * With LOCKSTEP_CA, LOCKSTEP_CERTIFICATE and LOCKSTEP_KEY in the environment, all connections use mutual TLS.
  * The program prints a line when it begins, and its figures as JSON when it has ended. SIGTERM ends it early.
- * A failed call ends the program with an error. */
+ * A failed call ends the program with an error, unless the calls have a `deadline`. */
 #include <arpa/inet.h>
 #include <endian.h>
 #include <errno.h>
@@ -48,7 +48,7 @@ static const struct {
 static const char *prefix = "small";
 static uint64_t key_count = 10000, value_bytes = 64, width = 1, batch = 1, connections_per_port = 1, stride = 1;
 static uint64_t requests_max = UINT64_MAX, duration_ms = 3600000, rate, victim, victim_signal;
-static uint64_t first_key, watchers, event_count, consistency, transfers;
+static uint64_t first_key, watchers, event_count, consistency, transfers, deadline_ms, work_us;
 
 static const struct {
     const char *name;
@@ -69,6 +69,10 @@ static const struct {
     /* Requests a second: an open loop. A latency begins when its request was due, so a stall counts for every request
      * that it delays. */
     {"rate", &rate},
+    /* For overload. Calls have this deadline in ms and no session, and may fail. A latency begins when its request is
+     * sent, and requests that are overdue at the end are not sent. */
+    {"deadline", &deadline_ms},
+    {"work", &work_us}, /* a put or get of kv is a request of sleeper.c instead */
     /* A failover: send this process the signal, ignore failed calls, and end at the first success. */
     {"victim", &victim},
     {"signal", &victim_signal},
@@ -99,7 +103,9 @@ static struct connection *connections, *listed; /* listed: the connections that 
 static struct flight *flights, *idle;
 static uint64_t connection_count, calling_count; /* the watchers have the connections after calling_count */
 static uint64_t began_ns, started, finished, prepared, key_number;
-static uint8_t *values; /* random characters, twice as many as a value can have */
+static uint64_t good;            /* calls that succeeded in time, after the first deadline and before the end */
+static uint64_t last_failure_ns; /* when the latest call that failed was sent, since began_ns */
+static uint8_t *values;          /* random characters, twice as many as a value can have */
 static size_t key_bytes;
 static struct histogram latency;
 static struct tls_context *tls_context; /* NULL = plain text */
@@ -171,6 +177,11 @@ static uint8_t *ledger_request_put(uint8_t *to, struct connection *connection)
 
 static uint8_t *kv_request_put(uint8_t *to, struct connection *connection)
 {
+    if (work_us > 0) {
+        char digits[24];
+        return lockstep_wire_put_bytes(to, 1, digits, (size_t)snprintf(digits, sizeof digits, "%" PRIu64, work_us));
+    }
+
     if (is_sql) return sql_request_put(to, connection);
     if (transfers > 0) return ledger_request_put(to, connection);
     if (mode == MODE_GET) return key_put(mempcpy(lockstep_wire_put_head(to, 1, 4 + key_bytes), "get ", 4));
@@ -205,7 +216,7 @@ static void connection_list(struct connection *connection)
 static struct grpc_client_call *call_start(struct connection *connection, const char *path, struct flight *flight)
 {
     /* On a busy host, a queue of large commands can take longer than the server's default deadline. */
-    const uint64_t timeout_ns = transfers > 0 ? (uint64_t)SILENCE_MS_MAX * 1000000 : 0;
+    const uint64_t timeout_ns = (transfers > 0 ? SILENCE_MS_MAX : deadline_ms) * 1000000;
 
     struct grpc_client_call *call;
     need_success(grpc_client_start(connection->codec, path, timeout_ns, NULL, 0, flight, &call));
@@ -219,7 +230,7 @@ static void flight_start(struct flight *flight, uint64_t due_ns)
     uint64_t number = started++;
     uint64_t turn = mode == MODE_BATCH ? (uint64_t)(flight - flights) : number + number / calling_count;
     struct connection *connection = &connections[turn % calling_count];
-    *flight = (struct flight){.began_ns = due_ns, .is_awaited = true};
+    *flight = (struct flight){.began_ns = deadline_ms > 0 ? now_ns() : due_ns, .is_awaited = true};
     struct grpc_client_call *call = connection->stream;
     if (call == NULL) {
         call = call_start(connection, mode_path, flight);
@@ -243,6 +254,7 @@ static uint64_t next_due_ns(void)
 
 static bool has_more(void)
 {
+    if (deadline_ms > 0 && now_ns() >= began_ns + duration_ms * 1000000) return false;
     return started == 0 || (started < requests_max && !is_stopped && next_due_ns() < began_ns + duration_ms * 1000000);
 }
 
@@ -262,6 +274,16 @@ static void flight_rest(struct flight *flight)
 }
 
 /* --- answers --- */
+
+static void flight_judge(const struct flight *flight, bool has_succeeded)
+{
+    const uint64_t ended_ms = (now_ns() - began_ns) / 1000000, sent_ns = flight->began_ns - began_ns;
+
+    if (!has_succeeded || ended_ms > sent_ns / 1000000 + deadline_ms)
+        last_failure_ns = sent_ns > last_failure_ns ? sent_ns : last_failure_ns;
+    else if (ended_ms >= deadline_ms && ended_ms < duration_ms)
+        good++;
+}
 
 static void flight_finish(struct flight *flight)
 {
@@ -327,6 +349,12 @@ static void message_came(void *owner, struct grpc_client_call *call, const uint8
 static void call_ended(void *owner, struct grpc_client_call *call, const struct grpc_client_result *result)
 {
     (void)owner;
+    if (deadline_ms > 0 && has_begun) {
+        flight_judge(grpc_client_user(call), result->status == GRPC_OK);
+        flight_finish(grpc_client_user(call));
+        return;
+    }
+
     if (result->status == GRPC_OK) {
         if (has_begun)
             flight_finish(grpc_client_user(call));
@@ -441,7 +469,7 @@ static void connections_open(char *port_list)
     need(connections != NULL, "out of memory");
     pool_open(&pool, (size_t)4 << 30);
     epoll_fd = epoll_create1(0);
-    uint64_t session_count = is_kv && mode != MODE_GET && victim == 0 ? calling_count : 0;
+    uint64_t session_count = is_kv && mode != MODE_GET && victim + deadline_ms + work_us == 0 ? calling_count : 0;
     for (uint64_t i = 0; i < connection_count; i++) {
         connection_open(&connections[i], &pool, ports[i % port_count]);
         if (i < session_count) empty_call_start(&connections[i], "/lockstep.v1.Lockstep/OpenSession");
@@ -520,8 +548,9 @@ int main(int argc, char **argv)
         connections_step();
     while (event_count < watchers * finished * batch) connections_step();
     printf("{\"count\": %" PRIu64 ", \"ns\": %" PRIu64 ", \"p50_ns\": %" PRIu64 ", \"p99_ns\": %" PRIu64
-           ", \"max_ns\": %" PRIu64 "}\n",
+           ", \"max_ns\": %" PRIu64 ", \"offered\": %" PRIu64 ", \"good\": %" PRIu64 ", \"last_failure_ns\": %" PRIu64
+           "}\n",
            finished * batch, now_ns() - began_ns, histogram_quantile(&latency, 1, 2),
-           histogram_quantile(&latency, 99, 100), (uint64_t)latency.max_ns);
+           histogram_quantile(&latency, 99, 100), (uint64_t)latency.max_ns, started, good, last_failure_ns);
     return 0;
 }

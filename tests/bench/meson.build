@@ -21,6 +21,13 @@ benchmarks += shared_module(
   dependencies: dep_machine,
   build_by_default: false,
 )
+benchmarks += shared_module(
+  'sleeper',
+  'sleeper.c',
+  name_prefix: '',
+  dependencies: dep_machine,
+  build_by_default: false,
+)
 benchmarks += shared_module('slow_disk', 'slow_disk.c', name_prefix: '', dependencies: dep_dl, build_by_default: false)
 if not has_grpc
   subdir_done()

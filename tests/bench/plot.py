@@ -10,6 +10,7 @@ import math
 from servers import number_text
 
 COLOURS, TEXT_COLOUR = ("#2f81f7", "#9198a1"), "#737c88"
+LINE_COLOURS = (COLOURS[0], "#1b9e77", "#a371f7", "#d29922", "#db61a2", "#39a9b8", COLOURS[1])
 PANEL_WIDTH, BAR_WIDTH, BAR_HEIGHT, ROW_HEIGHT = 380, 280, 13, 56
 
 
@@ -53,9 +54,10 @@ def axis_ticks(highest):
     return [number * step for number in range(math.ceil(highest / step) + 1)]
 
 
-def draw_line(title, x_unit, points):
-    """points: (x, y). Both axes begin at zero."""
-    left, right, top, bottom = 32, 2 * PANEL_WIDTH - 70, 34, 214
+def draw_lines(title, x_unit, lines):
+    """lines: the points (x, y) of each line, by its name. Several lines get a legend. Both axes begin at zero."""
+    left, right, top, bottom = 32, 2 * PANEL_WIDTH - (70 if len(lines) == 1 else 270), 34, 214
+    points = [point for line in lines.values() for point in line]
     x_ticks = axis_ticks(max(x for x, _ in points))
     y_ticks = axis_ticks(max(y for _, y in points))
 
@@ -71,8 +73,13 @@ def draw_line(title, x_unit, points):
         x, _ = place(tick, 0)
         shapes.append(f'<text x="{x}" y="{bottom + 18}" text-anchor="middle">{tick:g} {x_unit}</text>')
 
-    corners = " ".join(f"{x},{y}" for x, y in itertools.starmap(place, points))
-    shapes.append(f'<polyline points="{corners}" fill="none" stroke="{COLOURS[0]}" stroke-width="2"/>')
+    for number, (name, line) in enumerate(lines.items()):
+        corners = " ".join(f"{x},{y}" for x, y in itertools.starmap(place, line))
+        shapes.append(f'<polyline points="{corners}" fill="none" stroke="{LINE_COLOURS[number]}" stroke-width="2"/>')
+        if len(lines) > 1:
+            y = top + 12 + 22 * number
+            shapes.append(f'<rect x="{right + 16}" y="{y - 6}" width="14" height="3" fill="{LINE_COLOURS[number]}"/>')
+            shapes.append(f'<text x="{right + 36}" y="{y}">{name}</text>')
     return document(2 * PANEL_WIDTH - 40, bottom + 24, shapes)
 
 

@@ -150,6 +150,10 @@ class Lockstep(Servers):
         next(node for node in self.cluster.nodes if node.client_endpoint == self.leader).close()
 
 
+class EtcdApi(Lockstep):
+    api, plugin = "etcd", "etcd-api.so"
+
+
 class Etcd(Servers):
     def start(self, version, flags=(), delay_ms=None, flush_ms=0, tls=False):
         certificate = None

@@ -54,6 +54,13 @@ class Benchmarks(Case):
         out = self.bench("failover", "--kills 1 --freezes 1", "--dir", self.directory)
         self.check_rows(out, "killed leader", "frozen leader")
 
+    def test_overload_measures_goodput_and_draws_it(self):
+        picture = pathlib.Path(self.directory, "overload.svg")
+        options = "--only 10ms,queries,kv,polite --factors 2 --seconds 1"
+        out = self.bench("overload", options, "--plot", picture, "--dir", self.directory)
+        self.check_rows(out, "commands of 10 ms", "queries", "kv")
+        self.assertIn("queries of 2 ms", picture.read_text())
+
     @needs("entities")
     def test_pauses_times_a_crash_and_a_restart(self):
         out = self.bench("pauses", "--states small --tries 1 --nodes 1", "--dir", self.directory)
