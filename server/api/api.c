@@ -11,6 +11,7 @@
 
 #include <malloc.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/param.h>
 
 #include "server/api/http/http.h"
@@ -65,6 +66,7 @@ static void on_tick(uv_timer_t *timer)
     if (now_ns - api->scanned_ns < (uint64_t)SCAN_MS * API_MS) return;
     api->scanned_ns = now_ns;
     api_memory_return(api);
+    failures_review(api);
     admission_warn(api);
     audit_tick(&api->audit);
     connections_review(api, now_ns);
@@ -145,6 +147,11 @@ static size_t on_warnings(void *context, struct node_owner_warning ret[NODE_OWNE
     if (json_waits)
         ret[count++] = (struct node_owner_warning){PROBLEM_APPLY_LAG_HIGH, "JSON calls wait for this node's transcoder",
                                                    "check this node's CPU, memory and disk, or use another node"};
+
+    if (api->failures.fact[0] != 0) {
+        ret[count] = (struct node_owner_warning){.code = PROBLEM_CALLS_REJECTED};
+        memcpy(ret[count++].fact, api->failures.fact, sizeof api->failures.fact);
+    }
     return count;
 }
 

@@ -26,6 +26,7 @@ lib_api = static_library(
   'api.c',
   'calls/call.c',
   'calls/errors.c',
+  'calls/failures.c',
   'calls/forward.c',
   'calls/keys.c',
   'calls/method_counts.c',

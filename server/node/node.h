@@ -41,7 +41,7 @@ enum {
     NODE_WARNING_BYTES = 512,
     NODE_WARNING_OWN = RAFT_MEMBERS_MAX,
     NODE_SOURCE_BYTES_MAX = 160, /* of the text that says where a plugin comes from */
-    NODE_OWNER_WARNINGS_MAX = 7,
+    NODE_OWNER_WARNINGS_MAX = 8,
     NODE_FORWARDS_MAX = 4096, /* commands and queries of a follower that wait for the leader's answer */
     /* The map of data.mdb has this many times the size of the entries that are kept after a snapshot, because it
      * must never become full. */

@@ -190,3 +190,13 @@ tests:
   - {series: 'lockstep_calls_total{job="lockstep", kind="command", method="hold", outcome="faulted"}', values: 0+1x20}
   promql_expr_test:
   - {expr: *firing, eval_time: 20m, exp_samples: [{labels: '{alertname="LockstepMethodFaults"}', value: 1}]}
+
+- name: rejected and expired calls count together
+  interval: 1m
+  input_series:
+  - {series: 'lockstep_cluster_works{job="lockstep", instance="a"}', values: 1x20}
+  - {series: 'lockstep_client_calls_total{job="lockstep", instance="a"}', values: 0+100x20}
+  - {series: 'lockstep_client_calls_rejected_total{job="lockstep", instance="a"}', values: 0+3x20}
+  - {series: 'lockstep_client_calls_expired_total{job="lockstep", instance="a"}', values: 0+3x20}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 20m, exp_samples: [{labels: '{alertname="LockstepCallsRejected"}', value: 1}]}

@@ -142,6 +142,7 @@ static void call_release(struct call *call, enum grpc_status status)
 void call_cancel(struct call *call)
 {
     audit_outcome(&call->audit, GRPC_CANCELLED, "the call ended before its outcome was known", NULL);
+    failures_judge_cancelled(call);
     call_release(call, GRPC_CANCELLED);
 }
 
@@ -174,6 +175,7 @@ void call_finish_with(struct call *call, enum grpc_status status, const char *me
     }
 
     audit_outcome(&call->audit, status, message, NULL);
+    failures_judge(call, status, message, pairs, pair_count);
     call_update_label(call);
     if (call->grpc != NULL)
         grpc_call_finish(call->grpc, status, slice_of(message), trailers, count);

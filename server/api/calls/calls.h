@@ -86,6 +86,7 @@ struct call {
     bool half_closed;          /* the last message has arrived */
     bool may_be_applied;       /* an earlier attempt, or an earlier unanswered command, may be in the log */
     bool is_overloaded;        /* admission control has rejected a command, and rejects all later ones */
+    bool has_met_limit;        /* a limit ends the call, although its status does not say so */
     bool asks_again;           /* the next command is a retry, which has already been audited */
     bool watches_dead_letters; /* the audit log has recorded that this watch includes them */
 
@@ -341,6 +342,15 @@ struct pb_propose_result outcome_result(struct api *api, const struct reply *out
 
 /* Whether this error proves that the command is in no log. */
 bool error_is_not_appended(int error);
+
+/* failures.c */
+/* Count a call that ends with this status and these trailers, or that its client has cancelled. */
+void failures_judge(const struct call *call, enum grpc_status status, const char *message,
+                    const struct grpc_pair *pairs, size_t pair_count);
+void failures_judge_cancelled(const struct call *call);
+
+/* Update api.failures.fact. Call once per second. */
+void failures_review(struct api *api);
 
 /* method_counts.c */
 /* Count a new call, and return the method's metrics, which live until the API server is freed. Returns NULL if

@@ -225,7 +225,8 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
     }
     const bool is_overloaded = error == LOCKSTEP_EFULL && call->is_overloaded;
     if (error == LOCKSTEP_EFULL) {
-        snprintf(retry, sizeof retry, "%u", is_overloaded ? PACER_RETRY_AFTER_MS : node_retry_after_ms(api->node));
+        const bool has_waited = is_overloaded || reply->code == QUERY_CODE_LATE;
+        snprintf(retry, sizeof retry, "%u", has_waited ? PACER_RETRY_AFTER_MS : node_retry_after_ms(api->node));
         pairs[count++] = (struct grpc_pair){slice_of("lockstep-retry-after-ms"), slice_of(retry)};
     }
     if (error_is_not_appended(error)) pairs[count++] = call_not_appended;

@@ -184,6 +184,13 @@ void method_call_give_up(struct call *call, enum grpc_status status, const char 
     call_finish_with_error(call, status, error, false);
 }
 
+/* A client of a waiting call resumes it only after UNAVAILABLE. */
+static void method_call_give_up_at_limit(struct call *call, const char *why)
+{
+    call->has_met_limit = true;
+    method_call_give_up(call, GRPC_UNAVAILABLE, why);
+}
+
 /* Handle an error from the node: retry soon, or end the call. */
 static void method_call_failed(struct call *call, const struct reply *reply)
 {
@@ -208,7 +215,7 @@ static void method_call_failed(struct call *call, const struct reply *reply)
     else if (api->stopping)
         method_call_give_up(call, GRPC_UNAVAILABLE, "this node is stopping");
     else if (reply->error == LOCKSTEP_EFULL)
-        method_call_give_up(call, GRPC_UNAVAILABLE, "this node is full");
+        method_call_give_up_at_limit(call, "this node is full");
     else
         method_call_give_up(call, GRPC_UNAVAILABLE, "this node has no leader or no working state machine");
 }
@@ -227,7 +234,7 @@ static bool method_call_begin_to_wait(struct call *call)
 
     /* A waiting call is long-lived, and so counts as a stream. method_call_end() undoes this, even on failure. */
     if (connection_count_stream(connection)) return true;
-    method_call_give_up(call, GRPC_UNAVAILABLE, quota_refusal(connection, QUOTA_STREAMS).text);
+    method_call_give_up_at_limit(call, quota_refusal(connection, QUOTA_STREAMS).text);
     return false;
 }
 

@@ -125,6 +125,7 @@ static void call_refuse(const struct call *first, enum grpc_status status, const
     const size_t pair_count = cause[0] != 0 ? 2 : 1;
 
     if (first->counts != NULL) first->counts->ends[status]++;
+    failures_judge(first, status, why, pairs, pair_count);
     if (first->grpc != NULL)
         grpc_call_finish(first->grpc, status, slice_of(why), pairs, pair_count);
     else

@@ -192,6 +192,8 @@ static void service_call_fail(struct service_call *service_call, const struct re
         return;
     }
 
+    call->has_met_limit = reported.error == LOCKSTEP_EFULL;
+
     /* Generated clients reconnect and resume only after UNAVAILABLE. An overload needs its time to back off. */
     bool is_streams_end = service_call->streams_responses && !call->is_overloaded &&
                           (reported.error == LOCKSTEP_EFULL || reported.error == LOCKSTEP_ETIMEDOUT);
@@ -212,6 +214,7 @@ static void service_call_fail_pipeline(struct call *call)
 static void service_call_fail_memory(struct service_call *service_call)
 {
     struct call *call = service_call->call;
+    call->has_met_limit = true;
     if (service_call->kind == LOCKSTEP_METHOD_COMMAND && (call->work != WORK_NONE || call->retry.may_be_applied))
         call_finish(call, GRPC_UNAVAILABLE,
                     "this client has used up its memory in the node; send less at a time. Any unanswered message may "
@@ -647,6 +650,7 @@ static void service_call_stepped(struct call *call, const struct reply *answer)
     if (last.total_bytes > STEP_LARGE_BYTES) calls_retry(call_api(call));
 
     if (service_call->chunk_error == LOCKSTEP_ENOMEM) {
+        call->has_met_limit = true;
         call_finish(call, service_call->streams_responses ? GRPC_UNAVAILABLE : GRPC_RESOURCE_EXHAUSTED,
                     "the response exceeds the memory that is left for this client; read earlier responses, or ask for "
                     "less at a time");

@@ -366,7 +366,9 @@ static bool watcher_open(struct call *call, struct history_cursor cursor)
 bool watcher_sleep(struct call *call, struct history_cursor cursor, struct lockstep_bytes filter, unsigned pause_ms,
                    void (*wake)(struct call *call))
 {
-    if (!watcher_open(call, cursor)) return false;
+    call->has_met_limit = !watcher_open(call, cursor);
+    if (call->has_met_limit) return false;
+
     call->watcher->wake = wake;
     call->watcher->filter = filter;
     call->watcher->wake_ns = api_now_ns(call->connection->api) + (uint64_t)pause_ms * API_MS;

@@ -239,6 +239,25 @@ size_t quotas_largest(const struct quotas *quotas, struct quota_use *ret, size_t
     return ranking.count;
 }
 
+static uint64_t quota_requests(const struct quota *quota)
+{
+    return quota != NULL ? quota->commands.pending + quota->used[QUOTA_QUERIES] : 0;
+}
+
+static void quota_keep_busier(const void *tree_node, VISIT visit, void *context)
+{
+    (void)visit;
+    const struct quota *quota = *(struct quota *const *)tree_node, **busiest = context;
+    if (quota_requests(quota) > quota_requests(*busiest)) *busiest = quota;
+}
+
+const struct quota *quotas_busiest(const struct quotas *quotas)
+{
+    const struct quota *busiest = NULL;
+    twalk_r(quotas->tree, quota_keep_busier, (void *)&busiest);
+    return busiest;
+}
+
 /* --- queues --- */
 
 void quota_enqueue(struct connection *connection, enum connection_queue queue)

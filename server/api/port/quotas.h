@@ -112,6 +112,9 @@ struct quota_use {
  * Visits every client, so call this only when an operator asks. */
 size_t quotas_largest(const struct quotas *quotas, struct quota_use *ret, size_t capacity);
 
+/* The client with the most commands and queries in the node, or NULL if there are none. Visits every client. */
+const struct quota *quotas_busiest(const struct quotas *quotas);
+
 /* Move a connection to the end of a queue, unless the connection is in that queue already. O(1). */
 void quota_enqueue(struct connection *connection, enum connection_queue queue);
 

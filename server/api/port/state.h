@@ -43,6 +43,7 @@ enum {
     API_CONN_ANSWER_BYTES_MAX = 128 << 20,
     API_CONN_SHARE = 4,            /* a connection may use 1/4 of the node's capacity for queries */
     API_FLOWS_MAX = 8,             /* methods of a connection whose commands are paced separately */
+    API_FAILING_MAX = 16,          /* clients whose failures are tracked at a time */
     API_IN_BYTES = 65536,          /* bytes per read */
     API_SLICE_BYTES = 8192,        /* bytes handled before checking whether the iteration's time is over */
     API_OUT_BYTES = 262144,        /* bytes written to a connection at a time */
@@ -158,6 +159,21 @@ struct api_counters {
     uint64_t replaced, over_quota;
     uint64_t handshakes, handshakes_failed, denied;
     uint64_t calls, http_requests, forwarded;
+    uint64_t rejected, expired;
+};
+
+/* A client whose calls have recently been rejected by a limit, or have expired. */
+struct failing_client {
+    char name[QUOTA_CLIENT_BYTES];
+    double calls, failed;       /* both fade with time */
+    uint64_t first_ns, last_ns; /* of the failures */
+    char method[128], why[160]; /* of the last failure */
+};
+
+struct failures {
+    struct failing_client clients[API_FAILING_MAX];
+    size_t count;
+    char fact[NODE_WARNING_BYTES]; /* of the problem calls_rejected; "": there is none */
 };
 
 /* The calls of Watch. */
@@ -238,6 +254,7 @@ struct api {
     uint32_t works_used;    /* the free list ends here, and the later works are not touched yet */
     uint32_t works_waiting; /* works whose call is still open */
     struct pacer pacer;
+    struct failures failures;
 
     /* The handlers. */
     struct call_queue waiting; /* streams that wait for space in the node, the oldest first */

@@ -625,6 +625,26 @@ const struct problem_kind problem_kinds[] = {
                      "positions. Reproduce one with `lockstep machine replay --before POSITION`, and deploy a fix with "
                      "`lockstep machine upgrade`.",
         },
+    [PROBLEM_CALLS_REJECTED] =
+        {
+            .code = "calls_rejected",
+            .level = LEVEL_WARN,
+            .cell = "rejects calls",
+            .sentence = "NODE rejects a client's calls, or lets them expire.",
+            .advice = "Lower the load, or make the calls cheaper.",
+            .command = "lockstep status --clients",
+            .meaning =
+                "For 3 s, at least 5 % of a client's calls have been rejected by one of lockstep's own limits, or "
+                "have passed their deadline. The state machine's rejections do not count. The problem names the "
+                "client with the most failures, its latest failure, and the client with the most requests in "
+                "the node.",
+            .by_itself =
+                "Clients take turns, and the cluster serves as many calls as it can. The problem ends 5 s after "
+                "the last failure.",
+            .to_do = "If the cluster is overloaded, slow the busiest client down, and find the expensive methods with "
+                     "`lockstep machine calls`. If a client has reached its quota, raise limits.client_quota. If calls "
+                     "expire under a light load, give them longer deadlines.",
+        },
     [PROBLEM_QUERIES_DELAY_COMMANDS] =
         {
             .code = "queries_delay_commands",

@@ -134,7 +134,8 @@ static void alerts_show(struct health *health, unsigned peer, unsigned reporter,
     log_position halted_at = peer != OVERVIEW_NOBODY ? node_view_of(health, peer)->latest.report.halted_at.position : 0;
     if (p.code == PROBLEM_MACHINE_HALTED && halted_at != 0)
         snprintf(p.command, sizeof p.command, "lockstep machine skip %" PRIu64, halted_at);
-    const bool asks_member = p.code == PROBLEM_CLIENT_LIMIT_NEAR || p.code == PROBLEM_CALLS_FAULTING;
+    const bool asks_member =
+        p.code == PROBLEM_CLIENT_LIMIT_NEAR || p.code == PROBLEM_CALLS_FAULTING || p.code == PROBLEM_CALLS_REJECTED;
     if (asks_member && peer != OVERVIEW_NOBODY && p.command[0] != 0 &&
         alerts_is_plain_command(health->options.members[peer].client))
         text_append(p.command, sizeof p.command, " --to %s", health->options.members[peer].client);

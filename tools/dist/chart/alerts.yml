@@ -96,6 +96,17 @@ groups:
       summary: 'More than 5 % of the calls of the {{ $labels.kind }} {{ $labels.method }} fault.'
       description: '`lockstep machine calls` lists the faults with their source lines.'
 
+  # LockstepProblem reports an unbroken episode. This rule also finds short bursts that keep returning.
+  - alert: LockstepCallsRejected
+    expr: |
+      sum by (job) (rate(lockstep_client_calls_rejected_total[5m]) + rate(lockstep_client_calls_expired_total[5m]))
+        / sum by (job) (rate(lockstep_client_calls_total[5m])) > 0.05
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: More than 5 % of the calls are rejected by a limit, or expire.
+      description: '`lockstep status` names the limit, the method and the busiest client.'
+
   - alert: LockstepLeaderChanges
     expr: max by (job) (round(increase(lockstep_leader_changes_total[15m]))) > 4
     for: 1m

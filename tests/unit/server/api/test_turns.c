@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_turns.c - admission control applies to every kind of call. The simulator tests the rule itself.
- * Each test starts with a node that has no space in its window. */
+/* test_turns.c - admission control applies to every kind of call, and the status reports the calls that fail.
+ * test_pacer.c and the simulator test the rule itself. Each test starts with a node that has no space in its window. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -183,4 +183,67 @@ TEST(sessions_workers_and_operators_need_no_turn)
     send_by(SERVICE, greedy, 5, 0);
 
     ck_assert_uint_eq(rig.node.asked_count, FIRST_WINDOW + 6);
+}
+
+/* --- the problem in the status --- */
+
+static const char *problem(void)
+{
+    static struct node_owner_warning warnings[NODE_OWNER_WARNINGS_MAX];
+    const size_t count = rig.node.owner.warnings(rig.node.owner.context, warnings);
+    return count == 1 && warnings[0].code == PROBLEM_CALLS_REJECTED ? warnings[0].fact : "";
+}
+
+enum failure { OVERLOAD, OTHER_LIMIT, EXPIRY, CANCELLATION, FAILURES, MACHINES_REJECTION = FAILURES };
+
+/* Let a call of the polite client fail. Takes about half a second. */
+static void fail_once(enum failure failure)
+{
+    const char *path = failure == OVERLOAD ? COUNTER "Add" : rpc_path(RPC_QUERY);
+    if (failure == MACHINES_REJECTION) path = pb_method_of(KIND_FINISH)->path;
+    rig.node.refuse = failure == OTHER_LIMIT ? LOCKSTEP_EFULL : 0;
+    struct client_call *call = start(polite, 0, path, XX, 500 * API_MS, NULL);
+
+    if (failure == MACHINES_REJECTION) {
+        rig.node.owner.proposed(rig.api, rig.node.asked[--rig.node.asked_count].tag,
+                                &(struct reply){.code = LOCKSTEP_TOO_MANY});
+        rig_settle(&rig);
+        ck_assert_int_eq(call->status, GRPC_RESOURCE_EXHAUSTED);
+    }
+
+    rig_wait(&rig, 480);
+    if (failure == CANCELLATION) grpc_client_cancel(call->call);
+    rig_wait(&rig, 80);
+}
+
+TEST_LOOP(lasting_failures_are_a_problem_that_names_the_limit_the_method_and_the_busiest_client, 0, FAILURES)
+{
+    static const char *const causes[FAILURES] = {
+        [OVERLOAD] = "Add: the cluster is overloaded, and cannot apply the command in time",
+        [OTHER_LIMIT] = "Query: the node is full",
+        [EXPIRY] = "Query: its deadline passed",
+        [CANCELLATION] = "Query: its deadline passed",
+    };
+
+    for (unsigned i = 0; i < 4; i++) fail_once((enum failure)_i);
+    ck_assert_str_eq(problem(), "");
+    for (unsigned i = 0; i < 5; i++) fail_once((enum failure)_i);
+
+    ck_assert_ptr_nonnull(strstr(problem(), "100 % of the calls of client 127.0.0.2, most recently /"));
+    ck_assert_ptr_nonnull(strstr(problem(), causes[_i]));
+    ck_assert_ptr_nonnull(strstr(problem(), "; the busiest client is 127.0.0.1"));
+    ck_assert_int_eq(rig_metric(&rig, _i < EXPIRY ? "client_calls_rejected_total" : "client_calls_expired_total"), 9);
+
+    answer(fake_open_count(&rig.node), 0);
+    rig_wait(&rig, 6100);
+    ck_assert_str_eq(problem(), "");
+}
+
+TEST_LOOP(state_machines_rejections_and_rare_failures_are_no_problem, 0, 2)
+{
+    for (unsigned i = 0; i < 9; i++) {
+        fail_once(_i == 0 ? MACHINES_REJECTION : OVERLOAD);
+        for (unsigned k = 0; _i == 1 && k < 30; k++) start(polite, 0, rpc_path(RPC_LOCATE), slice_of(""), 0, NULL);
+    }
+    ck_assert_str_eq(problem(), "");
 }

@@ -370,6 +370,13 @@ static void crl_old(bool on)
     cluster_owner_warns(cluster, follower, on ? &warning : NULL);
 }
 
+static void calls_fail(bool on)
+{
+    static const struct node_owner_warning warning = {PROBLEM_CALLS_REJECTED, "this node fails 60 % of the calls",
+                                                      NULL};
+    cluster_owner_warns(cluster, follower, on ? &warning : NULL);
+}
+
 static void peer_claims(bool on)
 {
     struct transport_owner owner = node_transport_owner(cluster_node(cluster, other));
@@ -755,6 +762,7 @@ static const struct {
     {PROBLEM_QUOTA_REACHED, state_doubled, LEVEL_WARN, 1, "timers and messages wait"},
     {PROBLEM_CALLS_FAULTING, commands_throw, LEVEL_WARN, 1, "has faulted in 5 calls, most recently in apply.|Read"},
     {PROBLEM_CALLS_FAULTING, queries_throw, LEVEL_WARN, 1, "roll it back.|lockstep machine calls --to "},
+    {PROBLEM_CALLS_REJECTED, calls_fail, LEVEL_WARN, 1, "cheaper.|lockstep status --clients --to nF:1"},
     {PROBLEM_QUERIES_DELAY_COMMANDS, query_holds_thread, LEVEL_WARN, 1,
      "on nF mostly wait for queries, above all for the method `query`.|Let"},
     {PROBLEM_JOBS_FAILED, jobs_given_up, LEVEL_WARN, 1,

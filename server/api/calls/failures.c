@@ -1,0 +1,136 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* failures.c - reports clients whose calls lockstep fails to serve. Thread: loop. Owns: api.failures.
+ *
+ * A call fails if one of lockstep's own limits rejects it, or if it expires. The state machine's rejections are answers.
+ * Calls are judged where they end, by what the client gets, so a new limit needs no code here.
+ *
+ * A client is tracked from its first failure until it has had none for a while. The table is separate from the quotas,
+ * because a client such as curl has no connection between its calls. */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/api/calls/calls.h"
+
+#define FAILURES_LASTING_NS (3000 * (uint64_t)API_MS) /* a shorter episode is no problem */
+#define FAILURES_QUIET_NS   (5000 * (uint64_t)API_MS) /* an episode ends after this long without a failure */
+#define FAILURES_SHARE_MIN  0.05
+#define FAILURES_FADING     0.8 /* per second */
+
+static bool failing_client_is_current(const struct failing_client *client, uint64_t now_ns)
+{
+    return client->failed > 0 && now_ns - client->last_ns < FAILURES_QUIET_NS;
+}
+
+static struct failing_client *failures_find(struct failures *failures, const char *name)
+{
+    for (size_t i = 0; i < failures->count; i++)
+        if (strcmp(failures->clients[i].name, name) == 0) return &failures->clients[i];
+    return NULL;
+}
+
+/* Begin to track a client. In a full table it replaces a client that has hardly failed. May return NULL. */
+static struct failing_client *failures_add(struct failures *failures, const char *name, uint64_t now_ns)
+{
+    struct failing_client *client = failures->count < API_FAILING_MAX ? &failures->clients[failures->count++] : NULL;
+    for (size_t i = 0; client == NULL && i < API_FAILING_MAX; i++)
+        if (failures->clients[i].failed < FAILURES_SHARE_MIN * failures->clients[i].calls)
+            client = &failures->clients[i];
+    if (client == NULL) return NULL;
+
+    *client = (struct failing_client){.first_ns = now_ns};
+    snprintf(client->name, sizeof client->name, "%s", name);
+    return client;
+}
+
+static void failures_count_call(const struct call *call, const char *why)
+{
+    struct api *api = call_api(call);
+    const char *name = call->connection->quota->client;
+    struct failing_client *client = failures_find(&api->failures, name);
+    if (client == NULL && why != NULL) client = failures_add(&api->failures, name, api_now_ns(api));
+    if (client == NULL) return;
+
+    client->calls++;
+    if (why == NULL) return;
+
+    /* The latest failure stands for all. In a message, the advice follows a semicolon. */
+    client->failed++;
+    client->last_ns = api_now_ns(api);
+    text_printable(client->method, sizeof client->method, call->path, strlen(call->path));
+    text_printable(client->why, sizeof client->why, why, strcspn(why, ";"));
+}
+
+static void failures_count_expiry(const struct call *call)
+{
+    call_api(call)->counters.expired++;
+    failures_count_call(call, "its deadline passed");
+}
+
+/* Whether the trailers say that the state machine has rejected the call, or has deferred its reply. */
+static bool failures_see_answer(const struct grpc_pair *pairs, size_t pair_count)
+{
+    for (size_t i = 0; i < pair_count; i++) {
+        if (!slice_equals(pairs[i].name, slice_of("lockstep-outcome"))) continue;
+        return slice_equals(pairs[i].value, slice_of("refused")) || slice_equals(pairs[i].value, slice_of("pending"));
+    }
+    return false;
+}
+
+void failures_judge(const struct call *call, enum grpc_status status, const char *message,
+                    const struct grpc_pair *pairs, size_t pair_count)
+{
+    if (status == GRPC_OK || failures_see_answer(pairs, pair_count)) {
+        failures_count_call(call, NULL);
+    } else if (status == GRPC_RESOURCE_EXHAUSTED || call->has_met_limit) {
+        call_api(call)->counters.rejected++;
+        failures_count_call(call, message);
+    } else if (status == GRPC_DEADLINE_EXCEEDED && call->unary) {
+        failures_count_expiry(call);
+    }
+}
+
+void failures_judge_cancelled(const struct call *call)
+{
+    /* The client's timer begins before ours, so most expired calls end by a cancellation. A call that sleeps until an
+     * event is not waiting for lockstep. */
+    const bool is_due = api_now_ns(call_api(call)) + API_TICK_NS >= call->deadline_ns;
+    if (is_due && call->unary && call->watcher == NULL) failures_count_expiry(call);
+}
+
+static void failures_describe(struct api *api, const struct failing_client *client)
+{
+    char *fact = api->failures.fact;
+    snprintf(fact, sizeof api->failures.fact, "this node fails %.0f %% of the calls of client %s, most recently %s: %s",
+             100 * client->failed / client->calls, client->name, client->method, client->why);
+
+    const struct quota *busiest = quotas_busiest(&api->quotas);
+    if (busiest != NULL) text_append(fact, sizeof api->failures.fact, "; the busiest client is %s", busiest->client);
+}
+
+void failures_review(struct api *api)
+{
+    struct failures *failures = &api->failures;
+    const struct failing_client *worst = NULL;
+    size_t kept = 0;
+
+    /* Calls also expire while there is no leader, but that has a problem of its own, which ends with the outage. */
+    if (node_leader(api->node) == RAFT_MEMBERS_MAX) failures->count = 0;
+
+    for (size_t i = 0; i < failures->count; i++) {
+        if (!failing_client_is_current(&failures->clients[i], api_now_ns(api))) continue;
+
+        struct failing_client *client = &failures->clients[kept++];
+        *client = failures->clients[i];
+        client->calls *= FAILURES_FADING;
+        client->failed *= FAILURES_FADING;
+
+        const bool has_lasted = client->last_ns - client->first_ns >= FAILURES_LASTING_NS;
+        const bool is_noticeable = client->failed >= FAILURES_SHARE_MIN * client->calls;
+        if (has_lasted && is_noticeable && (worst == NULL || client->failed > worst->failed)) worst = client;
+    }
+
+    failures->count = kept;
+    failures->fact[0] = 0;
+    if (worst != NULL) failures_describe(api, worst);
+}
