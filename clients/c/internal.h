@@ -45,9 +45,10 @@ enum {
     CLIENT_DIAL_NEXT_MS = 200,       /* after this time, the next endpoint is dialled as well */
     CLIENT_DIAL_BACKOFF_MS_MIN = 20, /* pause between dials of the same endpoint; doubles */
     CLIENT_DIAL_BACKOFF_MS_MAX = 500,
-    CLIENT_RETRY_MS_MIN = 10,    /* pause between attempts of an operation; doubles */
-    CLIENT_RETRY_MS_MAX = 160,   /* short compared to an election, so that the new leader is found soon */
-    CLIENT_LAST_ATTEMPT_MS = 50, /* no attempt begins later than this before the deadline */
+    CLIENT_RETRY_MS_MIN = 10,     /* pause between attempts of an operation; doubles */
+    CLIENT_RETRY_MS_MAX = 160,    /* short compared to an election, so that the new leader is found soon */
+    CLIENT_BACKOFF_MS_MAX = 1000, /* pause after rejections by a busy node, unless the node asks for more */
+    CLIENT_LAST_ATTEMPT_MS = 50,  /* no attempt begins later than this before the deadline */
     CLIENT_FORWARD_FAILURES = 6, /* after this many failed dials of the leader (about 600 ms), a follower may forward */
     CLIENT_FORWARD_LATE_GREETINGS = 3, /* or after this many late greetings, which take as long as six timeouts */
     CLIENT_FORWARD_RECHECK_MS = 2000,  /* how often to ask that follower for a leader that can be reached */
@@ -183,6 +184,7 @@ struct operation {
     uint32_t attempts;   /* how often the request was sent */
     uint32_t redirects;  /* how many failed attempts have named a leader */
     uint32_t pause_ms;   /* the current back-off between attempts */
+    uint32_t backoff_ms; /* the same after rejections by a busy node */
     uint32_t losses;     /* how many connections ended during an attempt */
     struct endpoint *at; /* the endpoint of the last attempt; NULL = there was none */
     struct grpc_client_call *call;
@@ -288,6 +290,7 @@ struct lockstep_stream {
     struct grpc_client_call *call;
     uint64_t seek_ns; /* do not look for the leader before this time */
     uint32_t pause_ms;
+    uint32_t backoff_ms; /* the last pause after a rejection by a busy node; 0 = a message was answered since */
 
     bool in_session;
     struct client_session session;
@@ -378,6 +381,15 @@ uint64_t client_now_ns(void);
 static inline uint32_t client_next_pause_ms(uint32_t pause_ms)
 {
     return pause_ms == 0 ? CLIENT_RETRY_MS_MIN : MIN(2 * pause_ms, CLIENT_RETRY_MS_MAX);
+}
+
+/* When to try again after a rejection by a busy node: no sooner than the node asks, and later after each rejection.
+ * Up to 50% of jitter spreads the retries. The clock's nanoseconds are random enough for that. */
+static inline uint64_t client_back_off(uint32_t *backoff_ms, uint32_t retry_after_ms, uint64_t now_ns)
+{
+    *backoff_ms = MAX(MAX(retry_after_ms, 1), MIN(2 * *backoff_ms, CLIENT_BACKOFF_MS_MAX));
+    const uint64_t pause_ns = *backoff_ms * CLIENT_MS_NS;
+    return now_ns + pause_ns + pause_ns / 2000 * (now_ns % 997);
 }
 
 static inline struct lockstep_client *client_root(struct lockstep_client *client)

@@ -970,9 +970,9 @@ static void operation_retry(struct operation *operation, const struct attempt *f
     attempt_close(operation);
     uint64_t now_ns = client_now_ns();
 
-    /* Back-pressure: stay with this node, and wait as long as it asks. */
-    if (operation->last_error == LOCKSTEP_EFULL) {
-        sleep_until(operation, now_ns + MAX(failed->retry_after_ms, 1) * CLIENT_MS_NS);
+    /* Back-pressure: stay with this node, and wait at least as long as it asks. */
+    if (failed->error == LOCKSTEP_EFULL) {
+        sleep_until(operation, client_back_off(&operation->backoff_ms, failed->retry_after_ms, now_ns));
         return;
     }
 

@@ -124,6 +124,9 @@ static void stream_lose_call(struct lockstep_stream *stream, int error, enum loc
     stream->state = error == LOCKSTEP_EDENIED ? STREAM_DENIED : STREAM_SEEKING;
     stream->call = NULL;
 
+    /* In a session, the messages that remain were sent on an earlier call, which may have appended them (C1). */
+    if (stream->in_session) fate = LOCKSTEP_UNKNOWN;
+
     bool repeats = stream->in_session && stream->state != STREAM_DENIED;
     while (stream->message_count > 0 && (!repeats || message_at(stream, 0)->deadline_ns <= now_ns))
         fail_message(stream, error, fate, text);
@@ -463,8 +466,8 @@ static void stream_answer(void *owner, struct endpoint *from, const uint8_t *byt
         struct lockstep_result *result = &stream->results[i];
         result->endpoint = stream->at->address;
 
-        /* The cluster may have applied an earlier copy before it quarantined these bytes (C1). */
-        if (result->error == LOCKSTEP_EQUARANTINED && message.attempts > 1) result->fate = LOCKSTEP_UNKNOWN;
+        /* A rejection describes this copy only. The cluster may have applied an earlier one (C1). */
+        if (result->fate == LOCKSTEP_NOT_APPENDED && message.attempts > 1) result->fate = LOCKSTEP_UNKNOWN;
 
         if (result->code == LOCKSTEP_MOVED && pb_error_of(result->code, result_reply(result)).moved.shard != 0)
             stream_notice_shards(stream);
@@ -474,12 +477,15 @@ static void stream_answer(void *owner, struct endpoint *from, const uint8_t *byt
 
     /* Resend the whole message on a new call. The session deduplicates the commands that were applied. */
     if (stream->in_session && open != NULL) {
+        const bool is_busy = open->error == LOCKSTEP_EFULL;
         grpc_client_cancel(stream->call);
-        endpoint_redirect(stream->at, (struct slice){NULL, 0});
+        if (!is_busy) endpoint_redirect(stream->at, (struct slice){NULL, 0});
         stream_lose_call(stream, LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, open->text, false);
+        if (is_busy) stream->seek_ns = client_back_off(&stream->backoff_ms, CLIENT_RETRY_MS_MIN, client_now_ns());
         return;
     }
 
+    stream->backoff_ms = 0;
     if (stream->in_session && gone)
         session_gone(stream, &message);
     else if (stream->in_session)
@@ -518,9 +524,10 @@ static void stream_call_end(void *owner, struct endpoint *from, const struct grp
         endpoint_redirect(stream->at, attempt.leader);
     }
 
-    /* The trailer only covers this call. In a session, an earlier call may have appended the same messages. */
-    enum lockstep_fate fate = attempt.not_appended && !stream->in_session ? LOCKSTEP_NOT_APPENDED : LOCKSTEP_UNKNOWN;
+    enum lockstep_fate fate = attempt.not_appended ? LOCKSTEP_NOT_APPENDED : LOCKSTEP_UNKNOWN;
     bool transient = attempt.error == LOCKSTEP_ENOTLEADER || attempt.error == LOCKSTEP_EUNAVAILABLE;
     if (transient && !attempt.not_appended && stream->message_count > 0) attempt.error = LOCKSTEP_EUNKNOWN;
     stream_lose_call(stream, attempt.error, fate, attempt.text, attempt.leader.size > 0);
+    if (attempt.error == LOCKSTEP_EFULL)
+        stream->seek_ns = client_back_off(&stream->backoff_ms, attempt.retry_after_ms, client_now_ns());
 }

@@ -26,6 +26,7 @@ const pb = require('./pb');
 const REQUEST_BYTES_MAX = 4 << 20;
 const PAUSE_MS = 5; // between attempts; doubles
 const PAUSE_MS_MAX = 160;
+const BACKOFF_MS_MAX = 1000; // after rejections by a busy node, unless the node asks for more
 const ATTEMPT_MS = 2000; // after this much silence the node may be hung; doubles with each attempt that times out
 const ATTEMPT_MS_MAX = 16000;
 const ANSWER_MS = 500; // extra time after an attempt's deadline, in which the node can report the outcome
@@ -60,6 +61,7 @@ class Request {
   #sentAt = 0; // when the first attempt began that may be in a log; if there is none, the last attempt
   #sentAtWall = 0; // the same by the wall clock, which also advances while the host is suspended
   #pauseMs = PAUSE_MS;
+  #backoffMs = 0;
   #abort = () => this.end('the call was aborted');
 
   /**
@@ -148,6 +150,15 @@ class Request {
   }
 
   /**
+   * How long to wait after a rejection: as long as the node asks, and longer each time. Jitter spreads the retries.
+   * @param {number} retryAfterMs
+   */
+  nextBackoffMs(retryAfterMs) {
+    this.#backoffMs = Math.max(retryAfterMs, Math.min(2 * this.#backoffMs, BACKOFF_MS_MAX));
+    return this.#backoffMs * (1 + Math.random() / 2);
+  }
+
+  /**
    * Back off before the next attempt.
    * @param {number} extraMs
    */
@@ -197,7 +208,7 @@ function judge({ status, why, trailers }, request) {
   if (status === Status.ALREADY_EXISTS) throw new ReplyGone(request.why);
 
   // Back-pressure also uses RESOURCE_EXHAUSTED, so check for it before the final statuses.
-  if (trailers['lockstep-retry-after-ms']) return Number(trailers['lockstep-retry-after-ms']);
+  if (trailers['lockstep-retry-after-ms']) return request.nextBackoffMs(Number(trailers['lockstep-retry-after-ms']));
   if (FINAL[status] || trailers['lockstep-cause'] === 'machine') throw request.failure(FINAL[status] ?? Invalid);
   return 0;
 }

@@ -113,7 +113,9 @@ class Call {
 
   /** Release the call, and cancel it unless it has been answered. */
   end(isAnswered = false) {
-    if (!isAnswered) this.#stream.close(http2.constants.NGHTTP2_CANCEL);
+    // A node closes a connection that resets calls too often, so do not reset a call that the node has ended.
+    const hasStatus = 'grpc-status' in this.#trailers;
+    if (!isAnswered && !hasStatus) this.#stream.close(http2.constants.NGHTTP2_CANCEL);
 
     // A stream is destroyed only after its remaining data has been consumed.
     this.#stream.removeAllListeners('readable').resume();

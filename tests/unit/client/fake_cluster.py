@@ -114,6 +114,7 @@ class Cluster:
         self.keys = {}  # idempotency key -> response
         self.sessions = {}  # id -> {seq: response}
         self.sessions_max = 1000
+        self.is_revoked = False
         self.refusals = 1000000
         self.expiry_ms = 60000
         self.sessions_opened = self.sessions_kept = self.sessions_closed = 0
@@ -384,6 +385,10 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
                     continue
                 if word == b"hang1" and before == 0:
                     self.hang(context)
+                if word == b"revoke":
+                    self.cluster.append(b"once", 0, request)
+                    self.cluster.is_revoked = True
+                    self.refuse(context, grpc.StatusCode.UNAVAILABLE, "the node is stopping")
                 if word == b"end" or (word == b"end1" and before == 0):
                     self.refuse(
                         context,
@@ -397,6 +402,11 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
                     results.append(pb.ProposeResult(outcome=pb.OUTCOME_NOT_APPENDED, error="draining"))
                 elif word == b"quarantined":
                     results.append(pb.ProposeResult(outcome=pb.OUTCOME_NOT_APPENDED, quarantined=True))
+                elif word == b"denied" or (word == b"full" and before < int(rest)):
+                    status = grpc.StatusCode.RESOURCE_EXHAUSTED if rest.isdigit() else grpc.StatusCode.PERMISSION_DENIED
+                    results.append(
+                        pb.ProposeResult(outcome=pb.OUTCOME_NOT_APPENDED, error="no", status=status.value[0])
+                    )
                 elif word == b"lost":
                     results.append(pb.ProposeResult(outcome=pb.OUTCOME_UNKNOWN, error="leadership was lost"))
                 elif word != b"short":
@@ -473,6 +483,8 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
     def Locate(self, request, context):
         cluster = self.cluster
         cluster.see(b"Locate")
+        if cluster.is_revoked:
+            self.refuse(context, grpc.StatusCode.PERMISSION_DENIED, "no permission", NOT_APPENDED)
         members = [
             pb.Member(name=f"n{node.number}", id=node.number + 1, client=node.address, voter=True)
             for node in cluster.nodes
@@ -546,6 +558,8 @@ def obey(order):
         cluster.leader = int(rest)
     elif word == "serving":
         cluster.is_serving = rest == "yes"
+    elif word == "grant":
+        cluster.is_revoked = False
     elif word == "hint":
         cluster.hint = rest or None
     elif word == "stop":

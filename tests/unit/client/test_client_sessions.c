@@ -712,6 +712,42 @@ TEST(a_streams_quarantined_command_is_not_appended_unless_it_was_sent_before) /*
     lockstep_stream_close(t.stream);
 }
 
+TEST(a_rejection_of_a_resent_message_leaves_its_outcome_unknown) /* C1 */
+{
+    struct stream_test t;
+    stream_open(&t, 0);
+    send_two(&t, 0, "lost1 c1", "denied c2");
+    POLL_UNTIL(client, t.next_tag == 1);
+    ck_assert_int_eq(t.unknown, 1);
+    ck_assert_int_eq(t.not_appended, 0);
+    lockstep_stream_close(t.stream);
+}
+
+TEST(a_stream_that_is_denied_while_it_looks_for_the_leader_leaves_its_messages_unknown) /* C1 */
+{
+    struct stream_test t;
+    stream_open(&t, 0);
+    send_two(&t, 0, "revoke d1", "echo d2");
+    POLL_UNTIL(client, t.next_tag == 1);
+    tell("grant");
+    ck_assert_int_eq(applied("revoke d1"), 1);
+    ck_assert_int_eq(t.last_error, LOCKSTEP_EDENIED);
+    ck_assert_int_eq(t.unknown, 2);
+    lockstep_stream_close(t.stream);
+}
+
+TEST(a_stream_backs_off_while_the_node_is_busy)
+{
+    struct stream_test t;
+    stream_open(&t, 0);
+    send_two(&t, 0, "echo e1", "full 6");
+    const uint64_t began_ns = client_now_ns();
+    POLL_UNTIL(client, t.next_tag == 1);
+    ck_assert_int_eq(t.applied, 2);
+    ck_assert_uint_ge((client_now_ns() - began_ns) / 1000000, 10 + 20 + 40 + 80 + 160 + 320);
+    lockstep_stream_close(t.stream);
+}
+
 int main(int argc, char **argv)
 {
     if (argc != 3) {
