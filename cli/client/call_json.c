@@ -8,13 +8,13 @@
 
 #include <stdio.h>
 
-#include "clients/c/call.h"
+#include "cli/client/methods.h"
 #include "lockstep/service.h"
 #include "proto/descriptors.h"
 #include "server/api/http/json_process.h"
 
 #define CALL_JSON_FRESH_NS UINT64_C(5000000000)
-enum { REFLECTION_ASK_SYMBOL = 4, REFLECTION_TELL_FILES = 4, CALL_JSON_BYTES_MAX = 16 << 20 };
+enum { CALL_JSON_BYTES_MAX = 16 << 20 };
 
 static struct {
     struct buffer set;   /* the files of all services that were asked for; each file comes after its imports */
@@ -24,52 +24,14 @@ static struct {
     struct buffer texts[CALL_PARTS];
 } known;
 
-/* Add a file descriptor to the set, if it is new and all its imports are present. Returns whether it was added. */
-static bool call_json_add_file(struct slice file)
-{
-    struct lockstep_wire imports = lockstep_wire_of(file.data, file.size);
-    struct slice name, found;
-    uint8_t head[2 * LOCKSTEP_WIRE_VARINT_BYTES_MAX];
-
-    if (descriptors_find_file(slice_of_buffer(&known.set), descriptor_field(file, DESCRIPTOR_NAME), &found))
-        return false;
-    while (descriptor_next(&imports, DESCRIPTOR_FILE_IMPORT, &name))
-        if (!descriptors_find_file(slice_of_buffer(&known.set), name, &found)) return false;
-
-    size_t head_bytes = (size_t)(lockstep_wire_put_head(head, DESCRIPTOR_SET_FILE, file.size) - head);
-    return buffer_append(&known.set, head, head_bytes) && buffer_append(&known.set, file.data, file.size);
-}
-
-/* Add the file descriptors of a reflection response to the cache. After an error, the method simply stays unknown. */
-static void call_json_take_files(void *context, const struct lockstep_result *result)
-{
-    (void)context;
-    if (result->error != 0) return;
-    const struct slice files =
-        descriptor_field(slice_of_bytes(result->reply, result->reply_bytes), REFLECTION_TELL_FILES);
-
-    /* Each file must come after its imports, whatever the order in the response. Repeat until a pass adds nothing. */
-    for (bool has_added = files.size > 0; has_added;) {
-        struct lockstep_wire wire = lockstep_wire_of(files.data, files.size);
-        has_added = false;
-        for (struct slice file; descriptor_next(&wire, DESCRIPTOR_SET_FILE, &file);)
-            has_added |= call_json_add_file(file);
-    }
-}
-
-/* Fetch the descriptors that define this symbol. Reflection is a streaming RPC, but the stream ends after the answer
- * to its only request, so a unary call works. */
+/* Fetch the descriptors that define this symbol. After an error, the method simply stays unknown. */
 static void call_json_fetch(const struct cli *cli, struct slice symbol)
 {
-    uint8_t request[LOCKSTEP_METHOD_PATH_BYTES_MAX + 2 * LOCKSTEP_WIRE_VARINT_BYTES_MAX];
-    const size_t bytes =
-        (size_t)(lockstep_wire_put_bytes(request, REFLECTION_ASK_SYMBOL, symbol.data, symbol.size) - request);
     struct lockstep_client *client;
     char why[TRANSCODE_WHY_BYTES];
 
     if (cli_connect(cli, &client) != EXIT_OK) return;
-    if (client_call_path(client, rpc_path(RPC_REFLECTION), request, bytes, call_json_take_files, NULL) == 0)
-        cli_wait(NULL, client);
+    (void)methods_fetch_symbol(client, symbol, &known.set, &(struct lockstep_result){0});
     lockstep_client_close(client);
 
     /* A transcoder is bound to its descriptor set, so the extended set needs a new one. */

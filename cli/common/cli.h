@@ -104,6 +104,7 @@ struct command {
     X(command_local)                                                                                                   \
     X(command_explain)                                                                                                 \
     X(command_status)                                                                                                  \
+    X(command_call)                                                                                                    \
     X(command_propose)                                                                                                 \
     X(command_query)                                                                                                   \
     X(command_ask)                                                                                                     \

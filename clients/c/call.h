@@ -17,11 +17,20 @@
 int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *request, size_t request_bytes,
                 lockstep_result_callback *callback, void *context);
 
-/* Like client_call(), for a unary method of a state machine's service or of another gRPC server. The method must be
- * idempotent, and `path` must be a static string. The result's error is attempt_error() of the status, or ENOTFOUND
- * for an unknown method. */
+/* Like client_call(), for any unary method, also of another gRPC server. The method must be idempotent, and `path` must
+ * be a static string. The result's error is attempt_error() of the status, or ENOTFOUND for an unknown method. The
+ * second function also waits. */
 int client_call_path(struct lockstep_client *client, const char *path, const uint8_t *request, size_t request_bytes,
                      lockstep_result_callback *callback, void *context);
+int client_call_path_wait(struct lockstep_client *client, const char *path, struct slice request,
+                          struct lockstep_result *ret);
+
+/* Like lockstep_client_call(), for a method with a stream of responses. Each response goes to `respond`. The call has
+ * no idempotency key, so it is repeated only if it was certainly not appended. It lasts as long as the node answers
+ * pings. */
+typedef void client_response_handler(void *context, struct slice response);
+int client_call_streaming(struct lockstep_client *client, const struct lockstep_unary_request *request,
+                          client_response_handler *respond, lockstep_unary_callback *callback, void *context);
 
 static inline struct slice result_reply(const struct lockstep_result *result)
 {

@@ -8,6 +8,7 @@
  * members.c    follows changes of membership
  * session.c    sessions, and the numbers of commands
  * operation.c  a request with one answer: attempts, retries, deadlines, results
+ * service.c    calls to the methods of the state machine's own service
  * heap.c       the operations by their due times
  * shards.c     the map of shards, and a client for each
  * stream.c     many commands in a message, on a long call; stream_shards.c: the same across shards
@@ -225,6 +226,16 @@ struct operation {
     struct operation *next_to_reroute; /* links the temporary list of operations_reroute() */
     uint32_t hops, detours; /* redirects in a row; and how often the operation has awaited the map after a failure */
 
+    /* A call to a method of the state machine's service. See service.c. */
+    struct {
+        lockstep_unary_callback *callback;
+        client_response_handler *respond; /* NULL = the method is unary */
+        void *context;
+        uint64_t key_generated_ns; /* by CLOCK_REALTIME; 0 = the key is the application's */
+        int32_t status;            /* of the handler's rejection */
+        bool has_responded;        /* `respond` was called */
+    } service;
+
     union {
         lockstep_result_callback *result;
         lockstep_status_callback *status;
@@ -321,6 +332,12 @@ struct shard_routes {
 
 /* --- the client --- */
 
+/* The codec does not copy the path of a call, so the client keeps each path until it is freed. */
+struct service_path {
+    struct service_path *next;
+    char text[];
+};
+
 struct lockstep_client {
     struct lockstep_client_options options;
     struct lockstep_client *root;       /* NULL = this is the application's client */
@@ -354,6 +371,9 @@ struct lockstep_client {
     bool prefers_own_sockets; /* use the Unix sockets of the nodes that own_user runs (U8) */
     uid_t own_user;
     struct endpoint endpoints[LOCKSTEP_ENDPOINTS_MAX];
+
+    struct service_path *service_paths; /* the methods that were called; a list from malloc */
+    int64_t clock_offset_ms;            /* the cluster's time minus this host's, for the dates of keys */
 
     struct client_session session; /* for proposals outside of streams */
     struct operation_list waiting, unnumbered, free_operations;
@@ -537,6 +557,16 @@ struct attempt {
 /* The error code for a gRPC status. */
 int attempt_error(enum grpc_status status);
 void attempt_read(const struct grpc_client_result *result, struct attempt *ret);
+
+/* Parse a decimal trailer. To prevent overflow, further digits are ignored once the value has reached `enough`. */
+uint64_t attempt_trailer_number(struct slice text, uint64_t enough);
+
+/* A call ended without a valid answer. Send the request again, or end the operation. */
+void attempt_failed(struct operation *operation, const struct attempt *failed, bool from_server);
+
+/* End the operation, then call its callback, which may start new operations. */
+void operation_end(struct operation *operation, const struct lockstep_result *result,
+                   const struct lockstep_status *status);
 
 /* Whether a follower may forward this client's requests: yes, once the leader that the cluster named has been
  * unreachable for a while. */

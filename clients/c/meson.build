@@ -10,6 +10,7 @@ lib_client = static_library(
   'open.c',
   'operation.c',
   'search.c',
+  'service.c',
   'session.c',
   'shards.c',
   'status.c',

@@ -24,6 +24,11 @@ void client_free(struct lockstep_client *client)
     operation_free_all(client);
     pool_close(&client->pool);
     if (client->epoll_fd >= 0 && client->root == NULL) close(client->epoll_fd);
+    while (client->service_paths != NULL) {
+        struct service_path *path = client->service_paths;
+        client->service_paths = path->next;
+        free(path);
+    }
     free(client->routes);
     client_identity_close(&client->identity);
     free(client->kept.reply);

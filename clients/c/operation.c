@@ -212,9 +212,8 @@ static void operation_release(struct operation *operation)
     TAILQ_INSERT_HEAD(&client->free_operations, operation, link);
 }
 
-/* End the operation, then call its callback, which may start new operations. */
-static void operation_end(struct operation *operation, const struct lockstep_result *result,
-                          const struct lockstep_status *status)
+void operation_end(struct operation *operation, const struct lockstep_result *result,
+                   const struct lockstep_status *status)
 {
     operation_retire(operation);
     operation->client->told = true;
@@ -246,6 +245,13 @@ static bool operation_is_repeatable(const struct operation *operation)
     if (operation_appends(operation))
         return operation->key_bytes > 0 || (operation->session != 0 && operation->seq != 0);
     return rpc_is(operation->rpc, RPC_IDEMPOTENT);
+}
+
+/* Whether an attempt ends when its node falls silent. A request that cannot be retried gains nothing by that, and waits
+ * until its deadline, but a stream of responses has no deadline. */
+static bool operation_minds_silence(const struct operation *operation)
+{
+    return operation_is_repeatable(operation) || operation->service.respond != NULL;
 }
 
 /* A deferred reply arrives as the answer to a query. Report the log position of the original command instead (C7). */
@@ -528,8 +534,9 @@ static size_t attempt_metadata(const struct operation *operation, struct grpc_pa
 {
     size_t count = 0;
 
-    /* This library follows redirects and retries on its own, so the node need do neither. */
-    if (rpc_is(operation->rpc, RPC_FORWARDED) && !client_may_be_forwarded(operation->client))
+    /* This library follows redirects and retries on its own, so the node need do neither. A service's methods are
+     * always forwarded. */
+    if (rpc_is(operation->rpc, RPC_FORWARDED) && operation->path == NULL && !client_may_be_forwarded(operation->client))
         ret[count++] = (struct grpc_pair){{"lockstep-forward", 16}, {"no", 2}};
     else if (rpc_is(operation->rpc, RPC_FORWARDED))
         ret[count++] = (struct grpc_pair){{"lockstep-retry", 14}, {"no", 2}};
@@ -579,8 +586,7 @@ static int attempt_start(struct operation *operation, struct endpoint *endpoint,
     else
         endpoint_expect_answer(endpoint, now_ns);
 
-    /* A request that cannot be retried gains nothing by leaving a silent connection, so it waits until its deadline. */
-    if (!operation_is_repeatable(operation)) return 0;
+    if (!operation_minds_silence(operation)) return 0;
     if (operation->is_pending)
         operation->quiet_ms = CLIENT_AWAIT_MS + client->quiet_ms;
     else /* Each attempt accepts twice as much silence as the attempt before: the cluster may only be slow. */
@@ -661,8 +667,6 @@ void operation_place(struct lockstep_client *client, uint64_t now_ns)
     end_unreachable(client);
 }
 
-static void attempt_failed(struct operation *operation, const struct attempt *failed, bool from_server);
-
 /* Cancel the attempt, so that the request can go to a new leader (SENT -> SLEEPING). The old leader may already have
  * appended the command, so the outcome is unknown until a retry is answered (C1). */
 static void attempt_abandon(struct operation *operation)
@@ -710,7 +714,7 @@ static void attempt_check_silence(struct operation *operation, uint64_t now_ns)
 static void operation_extend_deadline(struct operation *operation, uint64_t now_ns)
 {
     if (now_ns < operation->deadline_ns || now_ns >= operation->deadline_ns_max) return;
-    if (operation->state != OPERATION_SENT || operation->is_pending || !operation_is_repeatable(operation)) return;
+    if (operation->state != OPERATION_SENT || operation->is_pending || !operation_minds_silence(operation)) return;
 
     /* Use the client's fixed silence limit. The operation's own limit doubles with each attempt, so attempts at a
      * frozen node would keep extending the deadline. */
@@ -840,8 +844,7 @@ void operation_step(struct lockstep_client *client, uint64_t now_ns)
     }
 }
 
-/* Parse a decimal trailer. To prevent overflow, further digits are ignored once the value has reached `enough`. */
-static uint64_t trailer_number(struct slice text, uint64_t enough)
+uint64_t attempt_trailer_number(struct slice text, uint64_t enough)
 {
     uint64_t value = 0;
     for (size_t i = 0; i < text.size && text.data[i] >= '0' && text.data[i] <= '9' && value < enough; i++)
@@ -861,14 +864,14 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
             ret->is_pending = slice_equals(pair->value, slice_of("pending"));
             skipped = slice_equals(pair->value, slice_of("skipped"));
         } else if (slice_equals(pair->name, slice_of("lockstep-position"))) {
-            ret->position = trailer_number(pair->value, UINT64_MAX / 10);
+            ret->position = attempt_trailer_number(pair->value, UINT64_MAX / 10);
         } else if (slice_equals(pair->name, slice_of("lockstep-cause"))) {
             by_machine = slice_equals(pair->value, slice_of("machine"));
             ret->is_foreign = slice_equals(pair->value, slice_of("cluster"));
         } else if (slice_equals(pair->name, slice_of("lockstep-leader"))) {
             ret->leader = pair->value;
         } else if (slice_equals(pair->name, slice_of("lockstep-retry-after-ms"))) {
-            ret->retry_after_ms = (uint32_t)trailer_number(pair->value, 100000);
+            ret->retry_after_ms = (uint32_t)attempt_trailer_number(pair->value, 100000);
             retry_after = true;
         }
     }
@@ -992,8 +995,7 @@ static void operation_retry(struct operation *operation, const struct attempt *f
     sleep_until(operation, now_ns + operation->pause_ms * CLIENT_MS_NS);
 }
 
-/* A call ended without a valid answer. Send the request again, or end the operation. */
-static void attempt_failed(struct operation *operation, const struct attempt *failed, bool from_server)
+void attempt_failed(struct operation *operation, const struct attempt *failed, bool from_server)
 {
     bool of_session = is_of_session(operation, from_server);
 

@@ -13,6 +13,7 @@ struct waiter {
     struct lockstep_client *client;
     struct lockstep_result *result;
     struct lockstep_status *status;
+    struct lockstep_unary_details *details; /* may be NULL */
     bool ended;
 };
 
@@ -55,6 +56,14 @@ static void wait_status_came(void *context, const struct lockstep_result *result
     if (status != NULL) *waiter->status = *status;
 }
 
+static void wait_details_came(void *context, const struct lockstep_result *result,
+                              const struct lockstep_unary_details *details)
+{
+    struct waiter *waiter = context;
+    wait_result_came(waiter, result);
+    if (waiter->details != NULL) *waiter->details = *details;
+}
+
 /* Poll until the operation has ended. `started` is the return value of the call that started the operation. */
 static int wait_for(struct waiter *waiter, int started)
 {
@@ -83,6 +92,22 @@ int lockstep_query_wait(struct lockstep_client *client, const struct lockstep_qu
 {
     struct waiter waiter = {.client = client, .result = ret};
     return wait_for(&waiter, lockstep_query(client, query, wait_result_came, &waiter));
+}
+
+int lockstep_client_call_wait(struct lockstep_client *client, const struct lockstep_unary_request *request,
+                              struct lockstep_result *ret, struct lockstep_unary_details *ret_details)
+{
+    struct waiter waiter = {.client = client, .result = ret, .details = ret_details};
+    if (ret_details != NULL) *ret_details = (struct lockstep_unary_details){0};
+    return wait_for(&waiter, lockstep_client_call(client, request, wait_details_came, &waiter));
+}
+
+int client_call_path_wait(struct lockstep_client *client, const char *path, struct slice request,
+                          struct lockstep_result *ret)
+{
+    struct waiter waiter = {.client = client, .result = ret};
+    const uint8_t *bytes = (const uint8_t *)request.data;
+    return wait_for(&waiter, client_call_path(client, path, bytes, request.size, wait_result_came, &waiter));
 }
 
 int lockstep_status_wait(struct lockstep_client *client, uint32_t deadline_ms, struct lockstep_result *ret,

@@ -6,13 +6,14 @@ Only the full length has the stubs that need a compiler.
 
 import dataclasses
 import itertools
-import re
 import tempfile
 from concurrent import futures
 
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from grpc import StatusCode
 from harness import bank
 from harness.case import Case, main
+from harness.clients import SECONDS
 from harness.scripted import ScriptedServer, answer
 
 HOUR = 3600
@@ -90,47 +91,26 @@ CASES = {
 }
 
 
-@dataclasses.dataclass
-class End:
-    """How a call has ended. None is something that the client does not report."""
-
-    outcome: str
-    status: str | None = None
-    key: str | None = None
-
-
-def status_name(number):
-    return next(status.name for status in StatusCode if status.value[0] == number)
-
-
-class Stub:
-    def __init__(self, case, language, endpoint):
-        self.program = case.enterClassContext(bank.start_stub(case.folder, language, endpoint))
-
-    def call(self, row):
-        line = self.program(f"ann {row.key}".strip())
-        if line == "ann has 5 cents\n":
-            return End("applied")
-
-        name, status, key = re.match(r"(\w+), status (\d+), key (\S+): ", line).groups()
-        words = re.findall("[A-Z][a-z]+", name) or name.split("_")
-        return End(" ".join(words).lower().removeprefix("outcome "), status_name(int(status)), key)
-
-
 class Outcomes(Case):
     @classmethod
     def setUpClass(cls):
-        cls.folder = bank.copy(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        folder = bank.copy(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        bank.shell(folder, "protoc --descriptor_set_out=bank.set bank.proto")
+        descriptor = FileDescriptorSet.FromString((folder / "bank.set").read_bytes()).file[0].SerializeToString()
         cls.clients = {}
-        for language in bank.STUBS:
-            cls.add_client(f"{language} stub", Stub, language)
 
-    @classmethod
-    def add_client(cls, name, kind, *arguments):
-        server = ScriptedServer({})
-        cls.addClassCleanup(server.close)
-        cls.clients[name] = kind(cls, *arguments, server.endpoint)
-        cls.clients[name].server = server
+        def add_client(name, start):
+            server = ScriptedServer(descriptor)
+            cls.addClassCleanup(server.close)
+            cls.clients[name] = start(server.endpoint)
+            cls.clients[name].server = server
+
+        for language in bank.STUBS:
+            add_client(f"{language} stub", lambda to: bank.Stub(cls.enterClassContext, to, folder, language))
+        for language in ("python", "node"):
+            add_client(f"{language} library", lambda to: bank.Package(cls.addClassCleanup, to, language))
+        add_client("C library", lambda to: bank.CLibrary(cls.enterClassContext, to))
+        add_client("lockstep call", bank.CommandLine)
 
     def with_each_client(self, check):
         with futures.ThreadPoolExecutor(len(self.clients)) as pool:
@@ -140,8 +120,15 @@ class Outcomes(Case):
                 checked.result()
 
     def play(self, client, row):
-        client.server.play(row.script)
-        return client.call(row), client.server.attempts
+        # A library waits for its deadline if the time to retry lies beyond. On a slow host, a short deadline may pass
+        # before the script has ended.
+        waits = row.script[-1].trailers.get("retry_after_ms") == HOUR * 1000
+        for seconds in (0.5, 2, 8, 32) if waits else (SECONDS,):
+            client.server.play(row.script)
+            end = client.deposit("ann", row.key, seconds)
+            if not client.server.script and end.outcome == row.outcome:
+                break
+        return end, client.server.attempts
 
     def check_case(self, client, name, row):
         end, attempts = self.play(client, row)
@@ -153,11 +140,17 @@ class Outcomes(Case):
         self.assertRegex(keys[0], f"^{row.key}$" if row.key else r"^lockstep-\d{13}-[0-9a-f]{32}$", name)
         if row.outcome == "unknown":
             self.assertEqual(end.key, keys[-1], name)
+        if row.outcome == "refused" and end.code is not None:
+            self.assertEqual(end.code, row.script[-1].trailers.get("code", StatusCode[row.status].value[0]), name)
+        if row.outcome == "applied":
+            self.assertIn((end.cents, end.position), ((5, 7), (5, None)), name)
         return keys[0]
 
     def test_each_case_ends_as_the_table_says(self):
         def check(client):
-            rows = {name: row for name, row in CASES.items() if isinstance(client, Stub) or not row.is_for_entities}
+            rows = {
+                name: row for name, row in CASES.items() if isinstance(client, bank.Stub) or not row.is_for_entities
+            }
             keys = {self.check_case(client, name, row) for name, row in rows.items()}
             self.assertEqual(len(keys), len(rows))
 
@@ -186,8 +179,19 @@ class Outcomes(Case):
             ):
                 _, attempts = self.play(client, Row(script, ""))
                 self.assertEqual([hours_ahead(attempt) for attempt in attempts], hours)
+                if isinstance(client, bank.CommandLine):
+                    break
 
         self.with_each_client(check)
+
+    def test_a_library_does_not_reset_a_call_that_the_node_has_rejected(self):
+        """A node closes a connection with too many resets."""
+        for name in ("python library", "node library", "C library"):
+            client = self.clients[name]
+            before = client.server.resets
+            for script in ([BUSY, NO_LEADER, DENIED], [refusal("NOT_FOUND")], [APPLIED]):
+                self.play(client, Row(script, ""))
+            self.assertEqual(client.server.resets, before, name)
 
 
 if __name__ == "__main__":

@@ -47,6 +47,12 @@ export class Client {
   propose(command: string | Uint8Array, options?: CommandOptions): Promise<Applied>;
 
   /**
+   * Call a unary method of the state machine's own service, such as `bank.v1.Bank/Deposit`. The request and the result's
+   * `reply` are encoded protobuf messages, and its `index` is 0. A command is applied once. Throws as `ask()` does.
+   */
+  call(method: string, request: Uint8Array, options?: CommandOptions): Promise<Applied>;
+
+  /**
    * Apply many commands, each once and in order, and resolve to their results. This is not a transaction. The timeout
    * applies to each batch and each retried command, instead of the whole call.
    *
@@ -362,8 +368,11 @@ export class LockstepError extends Error {}
  * `reply` is the reason as bytes. `issues`: what is wrong with the argument of a call through `Machine`.
  */
 export class Refused extends LockstepError {
-  constructor(code: number, reply: Buffer);
+  constructor(code: number, reply: Buffer, status?: number);
+  /** After `call()`: the handler's own code, or else its status. */
   code: number;
+  /** After `call()`: the handler's gRPC status. Otherwise 0. */
+  status: number;
   reason: string;
   reply: Buffer;
   issues: Issue[] | undefined;
@@ -394,7 +403,10 @@ export class HandshakeFailed extends NotApplied {}
  * The command may be applied, now or later; or it was applied, and its deferred reply has not come. Look at the state,
  * or repeat the command if it had an idempotency key.
  */
-export class OutcomeUnknown extends LockstepError {}
+export class OutcomeUnknown extends LockstepError {
+  /** After `call()`: the key with which you can retry the command. */
+  idempotencyKey: string | undefined;
+}
 
 /** The command was applied once, but the cluster no longer keeps its reply. */
 export class ReplyGone extends LockstepError {}

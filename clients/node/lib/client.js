@@ -2,10 +2,10 @@
 // The client's methods: they check arguments, build requests and convert responses. api.d.ts has the contracts.
 'use strict';
 
-const { randomUUID } = require('node:crypto');
 const { Cluster, ELSEWHERE } = require('./cluster');
-const { BulkError, Code, Invalid, Refused } = require('./errors');
+const { BulkError, Code, Invalid, OutcomeUnknown, Refused } = require('./errors');
 const pb = require('./pb');
+const { pathOf } = require('./service');
 const { Session } = require('./session');
 const { Watch } = require('./watch');
 const { parse, record } = require('./wire');
@@ -81,13 +81,12 @@ function outcomeOf(/** @type {pb.Message | Error} */ answer) {
 const name = (/** @type {string} */ text) =>
   checked(text, /^\.?\w+$/, 'the name of a type, a message or a queue has only a-z A-Z 0-9 _');
 
-const keyed = (/** @type {string} */ key) => ({
-  'idempotency-key': checked(
+const checkedKey = (/** @type {string} */ key) =>
+  checked(
     key,
     /^(?! )[ -~]{1,128}(?<! )$/,
     'an idempotency key has 1 to 128 printable ASCII characters, and no space at either end',
-  ),
-});
+  );
 
 /** Limits may be fractions or Infinity, which protobuf would reject. */
 const toUint32 = (value = 0) => Math.min(value, 2 ** 32 - 1) >>> 0;
@@ -200,15 +199,30 @@ class Client {
 
     const response = await this.#cluster.within(options, async (request) => {
       if (key === undefined) return this.#proposeInSession(bytes, request);
-      return this.#cluster.send(
-        'Lockstep/Propose',
-        pb.encode('ProposeRequest', { command: bytes }),
-        request,
-        keyed(key),
-      );
+
+      request.key = checkedKey(key);
+      return this.#cluster.send('Lockstep/Propose', pb.encode('ProposeRequest', { command: bytes }), request);
     });
 
     return appliedOf(response);
+  }
+
+  /** @type {api.Client['call']} */
+  async call(method, message, options = {}) {
+    if (!(message instanceof Uint8Array)) throw new Invalid('the request must be an encoded protobuf message');
+    const path = pathOf(method);
+
+    return this.#cluster.within(options, async (request) => {
+      if (options.idempotencyKey === undefined) request.generateKey();
+      else request.key = checkedKey(options.idempotencyKey);
+
+      try {
+        return appliedOf(await this.#cluster.send(path, commandBytes(message), request));
+      } catch (error) {
+        if (error instanceof OutcomeUnknown) error.idempotencyKey = request.key;
+        throw error;
+      }
+    });
   }
 
   /** @type {api.Client['proposeMany']} */
@@ -328,10 +342,15 @@ class Client {
   #askWithKey(bytes, { idempotencyKey: key, operator }, request) {
     // A deferred reply is awaited in a separate call, which stays safe to retry after the key has expired.
     /** @type {Record<string, string>} */
-    const metadata = { ...keyed(key ?? randomUUID()), 'lockstep-wait': 'no' };
+    const metadata = { 'lockstep-wait': 'no' };
 
     // A generated key only has to cover this call's retries, so the cluster may forget it early.
-    if (key === undefined) metadata['lockstep-key-minutes'] = '1';
+    if (key === undefined) {
+      request.generateKey();
+      metadata['lockstep-key-minutes'] = '1';
+    } else {
+      request.key = checkedKey(key);
+    }
 
     return this.#cluster.send(operator ? 'State/AskAsOperator' : 'Entities/Ask', bytes, request, metadata);
   }

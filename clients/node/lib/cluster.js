@@ -19,9 +19,11 @@ const {
   Unavailable,
 } = require('./errors');
 const { Identity } = require('./identity');
+const { generateKey, learnTime } = require('./keys');
 const { Leader } = require('./leader');
 const { Members } = require('./members');
 const pb = require('./pb');
+const service = require('./service');
 
 const REQUEST_BYTES_MAX = 4 << 20;
 const PAUSE_MS = 5; // between attempts; doubles
@@ -38,7 +40,7 @@ const QUERY_LOSSES_MAX = 2;
 // An attempt at these methods lasts as long as the node answers pings. The other methods wait by design, for
 // jobs, replies or moving entities. Retrying those runs no handler twice, but the jobs of an abandoned Take return only
 // when their leases expire.
-const PINGED = /^(Lockstep\/|Entities\/(Read|Show|List))/;
+const PINGED = /^(\/|Lockstep\/|Entities\/(Read|Show|List))/;
 const PINGED_MS_MAX = 600000; // the longest deadline that a node grants
 
 const NO_REPLY = 1010; // LOCKSTEP_NO_REPLY
@@ -53,6 +55,7 @@ class Request {
   mayBeApplied = false; // an attempt of a command may be in a log
   isPending = false; // the command was applied, and its reply is deferred
   prefersLeader = true; // false for a read that the application wants from its own endpoint
+  key = /** @type {string | undefined} */ (undefined); // the command's idempotency key
   isOver = false;
   why = 'no endpoint has answered';
   // By endpoint, for the failed dials since the last connection.
@@ -62,6 +65,7 @@ class Request {
   #sentAtWall = 0; // the same by the wall clock, which also advances while the host is suspended
   #pauseMs = PAUSE_MS;
   #backoffMs = 0;
+  #keyGeneratedAt = Infinity; // by the wall clock, unless the key is the application's
   #abort = () => this.end('the call was aborted');
 
   /**
@@ -81,18 +85,30 @@ class Request {
     if (signal?.aborted) this.#abort();
   }
 
+  generateKey() {
+    this.key = generateKey();
+    this.#keyGeneratedAt = Date.now();
+  }
+
   /**
-   * Call before sending a command. Throws OutcomeUnknown if that could apply the command twice (C2).
-   * @param {boolean} hasKey
+   * Whether a generated key was too old from the start, because this host's clock is slow. If the cluster still has all
+   * keys that it has applied since this one was generated, no copy was applied (C2).
+   * @param {Record<string, string>} trailers
    */
-  noteCommand(hasKey) {
+  mayReplaceKey(trailers) {
+    const ageMs = Date.now() - this.#keyGeneratedAt;
+    return ageMs >= 0 && ageMs < Number(trailers['lockstep-key-window-ms'] ?? 0) / 2;
+  }
+
+  /** Call before sending a command. Throws OutcomeUnknown if that could apply the command twice (C2). */
+  noteCommand() {
     if (!this.mayBeApplied) {
       this.mayBeApplied = true;
       this.#sentAt = performance.now();
       this.#sentAtWall = Date.now();
     }
 
-    if (hasKey && Math.max(performance.now() - this.#sentAt, Date.now() - this.#sentAtWall) >= KEY_MS)
+    if (this.key && Math.max(performance.now() - this.#sentAt, Date.now() - this.#sentAtWall) >= KEY_MS)
       throw new OutcomeUnknown(
         'no answer within 30 s; the command is not sent again, because the cluster may forget its key',
       );
@@ -222,6 +238,14 @@ function hadNoEffect({ status, trailers }) {
 }
 
 /**
+ * An attempt that has read the call to its end resolves to the status OK.
+ * @param {Buffer | import('./connection').Failure} answer
+ */
+function isSuccess(answer) {
+  return Buffer.isBuffer(answer) || answer.status === Status.OK;
+}
+
+/**
  * Send a request once. Resolves to the encoded response, or to a Failure.
  * @param {Connection} connection
  * @param {string} method
@@ -232,7 +256,8 @@ function hadNoEffect({ status, trailers }) {
  * @param {(response: Buffer) => boolean} [collect]  takes each response of a stream, and returns whether more are due
  */
 async function attempt(connection, method, bytes, request, metadata = {}, attemptMs = ATTEMPT_MS, collect) {
-  if (COMMANDS.includes(method)) request.noteCommand('idempotency-key' in metadata);
+  const isCommand = COMMANDS.includes(method) || service.isPath(method);
+  if (isCommand) request.noteCommand();
 
   const pings = PINGED.test(method);
   const limitMs = pings ? PINGED_MS_MAX : attemptMs;
@@ -241,6 +266,7 @@ async function attempt(connection, method, bytes, request, metadata = {}, attemp
 
   /** @type {Record<string, string>} */
   const headers = { 'grpc-timeout': `${timeoutMs}m`, ...metadata };
+  if (isCommand && request.key) headers['idempotency-key'] = request.key;
   // The node should not wait for a leader, because another node may already have one.
   if (pings) headers['lockstep-retry'] = 'no';
 
@@ -421,14 +447,15 @@ class Cluster {
    * @param {Request} request
    * @param {Record<string, string>} metadata
    * @param {number} attemptMs
+   * @param {(response: Buffer) => boolean} [collect]
    */
-  async #attemptAndLocate(connection, method, bytes, request, metadata, attemptMs) {
-    if (!request.prefersLeader) return attempt(connection, method, bytes, request, metadata, attemptMs);
+  async #attemptAndLocate(connection, method, bytes, request, metadata, attemptMs, collect) {
+    if (!request.prefersLeader) return attempt(connection, method, bytes, request, metadata, attemptMs, collect);
 
     // A former leader rejects these methods on request. It always forwards the others, so they need a periodic check.
     const isLeaderOnly = connection === this.leader.connection() && method.startsWith('Lockstep/');
     const headers = isLeaderOnly ? { ...metadata, 'lockstep-forward': 'no' } : metadata;
-    const answering = attempt(connection, method, bytes, request, headers, attemptMs);
+    const answering = attempt(connection, method, bytes, request, headers, attemptMs, collect);
 
     // A search normally follows a success, which shows that there is a leader. Searching while the session opens lets
     // its very first commands share a batch.
@@ -436,7 +463,7 @@ class Cluster {
 
     try {
       const answer = await answering;
-      if (Buffer.isBuffer(answer) && !isLeaderOnly) this.leader.refresh(connection);
+      if (isSuccess(answer) && !isLeaderOnly) this.leader.refresh(connection);
       return answer;
     } catch (error) {
       this.leader.suspect(connection);
@@ -463,12 +490,21 @@ class Cluster {
       const endpoint = leader?.endpoint ?? this.current;
       const wasUnsure = request.mayBeApplied;
 
+      // A service's own method has a part of its answer in the trailers, so read beyond the response.
+      const isOwn = service.isPath(method);
+      const replies = /** @type {Buffer[]} */ ([]);
+      const collect = isOwn ? (/** @type {Buffer} */ reply) => replies.push(reply) < 2 : undefined;
+
       const use = async (/** @type {Connection} */ connection) => {
-        const answer = await this.#attemptAndLocate(connection, method, bytes, request, metadata, attemptMs);
-        if (Buffer.isBuffer(answer)) this.members.noteAnswer(connection);
+        const answer = await this.#attemptAndLocate(connection, method, bytes, request, metadata, attemptMs, collect);
+        if (isSuccess(answer)) this.members.noteAnswer(connection);
         return answer;
       };
       const result = await (leader ? use(leader) : this.connect(endpoint, request, use));
+      if (isOwn && result && isSuccess(result) && replies.length !== 1) {
+        request.why = 'the method has a stream of responses; use a generated stub';
+        throw request.failure(Invalid);
+      }
       if (Buffer.isBuffer(result)) return pb.decodeResponse(method, result);
 
       let waitMs = 0;
@@ -476,6 +512,10 @@ class Cluster {
         const { status, why, trailers } = result;
         const outcome = trailers['lockstep-outcome'];
         request.why = `${endpoint}: ${why}`;
+        learnTime(trailers);
+
+        const response = isOwn && service.responseOf(replies[0], result);
+        if (response) return response;
 
         // The command was applied, and its reply is deferred. From now on, ask only for the reply (C7).
         if (outcome === 'pending' && !request.isPending) {
@@ -487,7 +527,14 @@ class Cluster {
           continue;
         }
 
-        if (hadNoEffect(result)) request.mayBeApplied = wasUnsure;
+        if (!wasUnsure && request.mayReplaceKey(trailers)) {
+          request.generateKey();
+          request.mayBeApplied = false;
+          await request.pause(0);
+          continue;
+        }
+
+        if (isOwn ? service.hadNoEffect(result) : hadNoEffect(result)) request.mayBeApplied = wasUnsure;
 
         // The node is healthy, but no longer leads. Any endpoint can forward the request immediately.
         if (leader && trailers['lockstep-leader']) {
@@ -497,6 +544,7 @@ class Cluster {
 
         if (status === Status.DEADLINE_EXCEEDED) attemptMs = Math.min(2 * attemptMs, ATTEMPT_MS_MAX);
         waitMs = judge(result, request);
+        if (isOwn && !waitMs && !service.TRANSIENT.includes(status)) throw request.failure(Invalid);
 
         // A query that crashes its node must not bring down the whole cluster.
         const isLost = !outcome && [Status.UNAVAILABLE, Status.ABORTED].includes(status);

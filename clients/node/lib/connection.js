@@ -23,6 +23,7 @@ const PING_PAUSE_MS = 300;
 const FINAL_HTTP_STATUSES = [401, 403, 413]; // a proxy would answer a retry in the same way
 
 const Status = {
+  OK: 0,
   INVALID_ARGUMENT: 3,
   DEADLINE_EXCEEDED: 4,
   NOT_FOUND: 5,
@@ -295,7 +296,7 @@ class Connection {
   begin(method, request, metadata) {
     const stream = /** @type {http2.ClientHttp2Session} */ (this.#session).request({
       ':method': 'POST',
-      ':path': `/lockstep.v1.${method}`,
+      ':path': method.startsWith('/') ? method : `/lockstep.v1.${method}`,
       'content-type': 'application/grpc',
       te: 'trailers',
       ...this.#metadata,

@@ -7,8 +7,9 @@ class LockstepError extends Error {
 }
 
 class Refused extends LockstepError {
-  constructor(/** @type {number} */ code, /** @type {Buffer} */ reply) {
+  constructor(/** @type {number} */ code, /** @type {Buffer} */ reply, status = 0) {
     super(`${reply} (code ${code})`);
+    this.status = status;
     this.code = code;
     this.reason = String(reply);
     this.reply = reply;
@@ -23,8 +24,11 @@ class Invalid extends NotApplied {}
 class Skipped extends NotApplied {}
 class Denied extends NotApplied {}
 class HandshakeFailed extends NotApplied {}
-class OutcomeUnknown extends LockstepError {}
 class ReplyGone extends LockstepError {}
+
+class OutcomeUnknown extends LockstepError {
+  idempotencyKey = /** @type {string | undefined} */ (undefined);
+}
 
 class BulkError extends LockstepError {
   constructor(/** @type {(import('./api').Applied | LockstepError)[]} */ outcomes) {

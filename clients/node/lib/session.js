@@ -147,7 +147,7 @@ class Session {
     // Each request keeps its own deadline, and the batch lasts until the last of them.
     const endsAt = Math.max(...batch.map(({ request }) => request.endsAt));
     const timeoutMs = Math.max(1, endsAt - performance.now());
-    for (const { request } of batch) request.noteCommand(false);
+    for (const { request } of batch) request.noteCommand();
 
     const proposals = batch.map(({ proposal }) => proposal);
     const fates = await sendBatch(this.cluster, connection, proposals, { timeoutMs });
@@ -203,7 +203,7 @@ class Session {
     if (this.cluster.isClosed) return new OutcomeUnknown('the client is closed');
 
     const retry = (/** @type {Request} */ request) => {
-      request.noteCommand(false);
+      request.noteCommand();
       return this.#sendAlone(proposal, request);
     };
     return this.cluster.within(options, retry).catch((error) => error);

@@ -8,12 +8,12 @@ import json
 import os
 import re
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
 
-from . import _loop
+from . import _loop, _service
 from . import _pb as pb
 from ._cluster import FENCED, MOVED, Attempts, Cluster
-from ._errors import BulkError, Invalid, LockstepError, Refused
+from ._errors import BulkError, Invalid, LockstepError, OutcomeUnknown, Refused
 from ._session import Proposer
 from ._tls import Identity, Path
 from ._watch import AsyncWatch, Stream, Watch
@@ -41,6 +41,10 @@ LOCAL_ENDPOINTS = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
 QUERY_KINDS = {"Entities/Read": pb.Kind.KIND_READ, "Entities/Show": pb.Kind.KIND_SHOW}
 NO_METHOD = 1017  # LOCKSTEP_NO_METHOD
 NO_METHOD_PREFIX = pb.encode(pb.Error, code=NO_METHOD)
+
+
+class ProtobufMessage(Protocol):
+    def SerializeToString(self) -> bytes: ...
 
 
 def _accepted(response: pb.Message, is_typed: bool = False) -> bytes:
@@ -162,7 +166,7 @@ class AsyncClient:
         return self._proposer.cluster
 
     def _attempts(self, timeout: float | None, key: str | None = None) -> Attempts:
-        return Attempts(self.timeout if timeout is None else timeout, key)
+        return Attempts(self.timeout if timeout is None else timeout, None if key is None else _checked_key(key))
 
     async def _call(self, method: str, request: bytes) -> pb.Message:
         return await self._cluster.call(method, request, Attempts(self.timeout))
@@ -219,9 +223,8 @@ class AsyncClient:
         timeout: float | None = None,
     ) -> Reply:
         """Send a message to an entity, which handles it once. Waits for the reply, even if the entity defers it."""
-        key = None if idempotency_key is None else _checked_key(idempotency_key)
         request = pb.encode(pb.AskRequest, address=address, message=checked_name(message), fields=json_of(fields))
-        response = await self._proposer.ask(request, self._attempts(timeout, key))
+        response = await self._proposer.ask(request, self._attempts(timeout, idempotency_key))
         return reply_of(response)
 
     async def read(
@@ -335,10 +338,39 @@ class AsyncClient:
             response = await self._proposer.propose(bytes_of(command), attempts)
         else:
             request = pb.encode(pb.ProposeRequest, command=bytes_of(command))
-            key_header = ("idempotency-key", _checked_key(idempotency_key))
-            response = await self._cluster.call("Lockstep/Propose", request, attempts, key_header)
+            response = await self._cluster.call("Lockstep/Propose", request, attempts)
 
         return _result_of(response)
+
+    async def call(
+        self,
+        method: str,
+        request: ProtobufMessage | bytes,
+        *,
+        idempotency_key: str | None = None,
+        timeout: float | None = None,
+    ) -> Result:
+        """Call a unary method of the state machine's own service. A command is applied once, even if nodes fail.
+
+        method   such as "bank.v1.Bank/Deposit"
+        request  a protobuf message, or its encoding. The result's `reply` is the encoded response
+        """
+        if hasattr(request, "SerializeToString"):
+            encoded = request.SerializeToString()
+        elif isinstance(request, bytes | bytearray | memoryview):
+            encoded = bytes(request)
+        else:
+            raise Invalid("the request must be a protobuf message, or its encoding")
+
+        attempts = self._attempts(timeout, idempotency_key)
+        if idempotency_key is None:
+            attempts.generate_key()
+
+        try:
+            return _result_of(await self._cluster.call(_service.path_of(method), encoded, attempts))
+        except OutcomeUnknown as unknown:
+            unknown.idempotency_key = attempts.key
+            raise
 
     async def propose_many(
         self, commands: Iterable[str | bytes], *, timeout: float | None = None
@@ -484,6 +516,7 @@ class Client:
     list = _adapted(AsyncClient.list, Listing)
     watch = _watching(AsyncClient.watch)
     propose = _blocking(AsyncClient.propose)
+    call = _blocking(AsyncClient.call)
     query = _blocking(AsyncClient.query)
     watch_events = _watching(AsyncClient.watch_events)
     close = _blocking(AsyncClient.close)

@@ -12,10 +12,14 @@ class LockstepError(Exception):
 
 
 class Refused(LockstepError):
-    """The state machine has rejected the request. With entities, the codes 1 to 999 come from your handlers."""
+    """The state machine has rejected the request. With entities, the codes 1 to 999 come from your handlers.
 
-    def __init__(self, code: int, reason: str) -> None:
-        super().__init__(code, reason)
+    After call(), `status` is the handler's gRPC status. `code` is the handler's own code, or else that status.
+    """
+
+    def __init__(self, code: int, reason: str, status: int = 0) -> None:
+        super().__init__(code, reason, status)
+        self.status = status
         self.code = code
         self.reason = reason
 
@@ -24,7 +28,12 @@ class Refused(LockstepError):
 
 
 class OutcomeUnknown(LockstepError):
-    """The command may have been applied or may be applied later, or its deferred reply has not arrived."""
+    """The command may have been applied or may be applied later, or its deferred reply has not arrived.
+
+    After call(), `idempotency_key` is the key with which you can retry it.
+    """
+
+    idempotency_key: str | None = None
 
 
 class ReplyGone(LockstepError):

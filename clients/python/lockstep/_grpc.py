@@ -43,6 +43,7 @@ FINAL_HTTP_STATUSES = ("401", "403", "413")  # a proxy would answer a retry in t
 class Status(enum.IntEnum):
     """The gRPC status codes that the client acts on."""
 
+    OK = 0
     INVALID_ARGUMENT = 3
     DEADLINE_EXCEEDED = 4
     NOT_FOUND = 5
@@ -262,7 +263,8 @@ class Connection(asyncio.Protocol):
         if call.stream_id > STREAM_ID_MAX:
             self.is_retired = True
 
-        headers = [(":path", f"/lockstep.v1.{method}"), *self._common_headers, *metadata]
+        path = method if method.startswith("/") else f"/lockstep.v1.{method}"
+        headers = [(":path", path), *self._common_headers, *metadata]
         self._http2.send_headers(call.stream_id, headers)
         self._send_request(call)
 

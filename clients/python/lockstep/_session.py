@@ -8,7 +8,6 @@ unknown outcome can be retried. lockstep.proto has the rules for clients.
 import asyncio
 import atexit
 import contextlib
-import os
 
 from . import _loop
 from . import _pb as pb
@@ -251,10 +250,10 @@ class Proposer:
 
         # A generated key only has to cover this call's retries, so the cluster may forget it early.
         if not attempts.key:
-            attempts.key = os.urandom(12).hex()
+            attempts.generate_key()
             metadata.append(("lockstep-key-minutes", "1"))
 
-        return await self.cluster.send("Entities/Ask", request, attempts, ("idempotency-key", attempts.key), *metadata)
+        return await self.cluster.send("Entities/Ask", request, attempts, *metadata)
 
     async def _ask_in_session(self, request: bytes, attempts: Attempts) -> pb.Message | None:
         """Send a message as a command of the session, because a batch cannot carry idempotency keys.

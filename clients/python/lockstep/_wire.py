@@ -96,7 +96,7 @@ class Page:
 
 @dataclasses.dataclass(frozen=True)
 class Result:
-    """The state machine's reply to a command or a query. A query has the position 0."""
+    """The state machine's reply to a command or a query. A query has the position 0, and call() the index 0."""
 
     reply: bytes
     index: int

@@ -272,6 +272,35 @@ struct lockstep_answer {
  * Errors  EINVAL: the result is a failure or a rejection; EPROTO: the reply is malformed. */
 int lockstep_answer_read(const struct lockstep_result *result, struct lockstep_answer *ret);
 
+/* --- unary methods of the state machine's own gRPC service --- */
+
+struct lockstep_unary_request {
+    const char *method;  /* such as "bank.v1.Bank/Deposit" */
+    const void *request; /* the encoded protobuf message */
+    size_t request_bytes;
+    uint32_t deadline_ms;        /* 0 = the client's default */
+    const char *idempotency_key; /* as in a proposal. NULL = the library generates one */
+};
+
+struct lockstep_unary_details {
+    int32_t status; /* the gRPC status with which the handler has rejected the call; otherwise 0 */
+    /* If the fate is LOCKSTEP_UNKNOWN, retry the call only with this key. */
+    char idempotency_key[LOCKSTEP_IDEMPOTENCY_KEY_BYTES_MAX + 1];
+};
+
+/* The result is as for a proposal, with the encoded response as its reply, and with the index 0. If the handler has
+ * rejected the call, error is 0, text is the reason, and code is the handler's own code, or else its status. The error
+ * EWINDOW means that a dated key is too old. Both arguments are valid only during the call. */
+typedef void lockstep_unary_callback(void *context, const struct lockstep_result *result,
+                                     const struct lockstep_unary_details *details);
+
+/* Call a unary method. A command is applied once, even if nodes fail. The request is copied before the call returns,
+ * and the callback later receives the result exactly once.
+ * Errors  EINVAL: the method or the idempotency key is malformed; ENOMEM; EIO: the kernel gives no random bytes; EFULL,
+ *         ETOOBIG and ECLOSED as for lockstep_propose(). After an error the callback is not called. */
+int lockstep_client_call(struct lockstep_client *client, const struct lockstep_unary_request *request,
+                         lockstep_unary_callback *callback, void *context);
+
 /* --- streams: many commands in a message, answered in order --- */
 
 struct lockstep_stream_options {
@@ -532,6 +561,11 @@ int lockstep_propose_wait(struct lockstep_client *client, const struct lockstep_
 /* Run a query, and poll until it has completed. Fills *ret like lockstep_propose_wait(), and returns ret->error. */
 int lockstep_query_wait(struct lockstep_client *client, const struct lockstep_query *query,
                         struct lockstep_result *ret);
+
+/* Call a unary method, and poll until the call has completed. Fills *ret like lockstep_propose_wait(), and returns
+ * ret->error. ret_details may be NULL. */
+int lockstep_client_call_wait(struct lockstep_client *client, const struct lockstep_unary_request *request,
+                              struct lockstep_result *ret, struct lockstep_unary_details *ret_details);
 
 /* Fetch the current shard map for lockstep_client_shard(), and wait for the answer. Returns ret->error. If the state
  * machine has no entities, ret->code is LOCKSTEP_NO_METHOD. */

@@ -30,6 +30,10 @@ const operations = {
     const { reply, index, position, clusterId } = await client.propose(command, options(request));
     return { reply: String(reply), index, position, cluster_id: clusterId };
   },
+  async call({ client, method, request, ...rest }) {
+    const { reply, position } = await client.call(method, Buffer.from(request, 'hex'), options(rest));
+    return { reply: reply.toString('hex'), position };
+  },
   async propose_many({ client, commands, timeout }) {
     const outcomes = await client.proposeMany(commands, { timeoutMs: ms(timeout) }).catch((error) => error.outcomes);
     return outcomes.map(outcome);
@@ -100,7 +104,8 @@ async function serve({ id, op, ...request }) {
     for (const kind of ['client', 'watch', 'worker']) request[kind] &&= named.get(request[kind]);
     return { id, result: (await operations[op](request)) ?? null };
   } catch (error) {
-    return { id, error: error.name, text: error.message, code: error.code, oldest: error.oldest };
+    const { name, message, code, status, oldest, idempotencyKey } = error;
+    return { id, error: name, text: message, code, status, oldest, idempotency_key: idempotencyKey };
   }
 }
 

@@ -90,6 +90,11 @@ def op_ask_together(client, address, messages):
     return together(client, "ask", [{"address": address, "message": message} for message in messages])
 
 
+def op_call(client, request, **options):
+    result = settled(client.call(request=bytes.fromhex(request), **options))
+    return {"reply": result.reply.hex(), "position": result.position}
+
+
 def op_query(client, after=None, **options):
     return client.query(after=after and lockstep.Result(b"", position=0, **after), **options)
 
@@ -112,6 +117,7 @@ def op_watch_events(client, name, position=None, **options):
 
 OPS = {
     "open": op_open,
+    "call": op_call,
     "query": op_query,
     "list": op_list,
     "watch": op_watch,

@@ -1,14 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Builds and runs the clients of examples/service, as its README says."""
+"""The clients that can call the bank of examples/service: the stubs, the libraries and the command line."""
 
+import dataclasses
+import json
 import pathlib
 import re
 import shutil
 import subprocess
 
+from grpc import StatusCode
+
 from harness import node, process, settings
+from harness.clients import SECONDS, Failure, start_drivers
 
 EXAMPLE = settings.SOURCE / "examples/service"
+DEPOSIT = "/bank.v1.Bank/Deposit"
+STATUS_NAMES = {status.value[0]: status.name for status in StatusCode}
 
 # The sections of the example's README. Only the full length has the languages that need a compiler.
 STUBS = ["Python", "Node.js", *(["Go", "C++", "Java"] if settings.FULL else [])]
@@ -61,3 +68,113 @@ def start_stub(folder, language, endpoints):
     shell(folder, "\n".join([*build, "declare -p jars >variables 2>/dev/null || true"]))
     variables = (folder / "variables").read_text()
     return Program("bash", "-c", f"{variables}exec {run} -", directory=folder, variables={"ENDPOINTS": endpoints})
+
+
+def field(number, data):
+    """Encode a protobuf field of bytes."""
+    size, head = len(data), bytes([number << 3 | 2])
+    while size > 127:
+        head += bytes([size & 127 | 128])
+        size >>= 7
+    return head + bytes([size]) + data
+
+
+def deposit_request(name):
+    return (field(1, name.encode()) + b"\x10\x05").hex()
+
+
+def cents_of(response):
+    """An AccountBalance has a short name, and then the cents as a varint."""
+    balance = bytes.fromhex(response)
+    varint = balance[balance.index(b"\x10") + 1 :]
+    return sum((byte & 127) << 7 * at for at, byte in enumerate(varint))
+
+
+@dataclasses.dataclass
+class End:
+    """How a deposit of 5 cents has ended. None is something that the client does not report."""
+
+    outcome: str
+    status: str | None = None
+    key: str | None = None
+    code: int | None = None
+    cents: int | None = None
+    position: int | None = None
+
+
+class Stub:
+    def __init__(self, enter, endpoints, folder, language):
+        self.program = enter(start_stub(folder, language, endpoints))
+
+    def deposit(self, name, key=None, seconds=None):
+        line = self.program(f"{name} {key}" if key else name)
+        if balance := re.fullmatch(r"\w+ has (\d+) cents\n", line):
+            return End("applied", cents=int(balance[1]))
+
+        outcome, status, key = re.match(r"(\w+), status (\d+), key (\S+): ", line).groups()
+        words = re.findall("[A-Z][a-z]+", outcome) or outcome.split("_")
+        return End(" ".join(words).lower().removeprefix("outcome "), STATUS_NAMES[int(status)], key)
+
+
+class Package:
+    """The Python or the Node.js library."""
+
+    def __init__(self, add_cleanup, endpoints, language):
+        self.client = start_drivers(add_cleanup, languages=[language])[0].open(endpoints.split(","))
+
+    def deposit(self, name, key=None, seconds=SECONDS):
+        options = {"idempotency_key": key} if key else {}
+        try:
+            result = self.client.call(method=DEPOSIT, request=deposit_request(name), timeout=seconds, **options)
+        except Failure as error:
+            if error.kind == "Refused":
+                return End("refused", STATUS_NAMES[error.status], code=error.code)
+            if error.kind in ("Unavailable", "Invalid", "Denied", "Skipped"):
+                return End("not applied")
+            return End({"OutcomeUnknown": "unknown", "ReplyGone": "reply gone"}[error.kind], key=error.idempotency_key)
+        return End("applied", cents=cents_of(result["reply"]), position=result["position"])
+
+
+class CLibrary:
+    def __init__(self, enter, endpoints):
+        self.program = enter(Program(settings.CALL_LINES, endpoints, DEPOSIT))
+
+    def deposit(self, name, key=None, seconds=SECONDS):
+        line = self.program(f"{int(seconds * 1000)} {deposit_request(name)} {key or ''}")
+        *numbers, key, response = line.rstrip("\n").split(" ")
+        fate, error, status, code, position = map(int, numbers)
+
+        if status:
+            return End("refused", STATUS_NAMES[status], code=code)
+        if not error:
+            return End("applied", cents=cents_of(response), position=position)
+        return End({1: "reply gone", 2: "not applied", 3: "unknown", 4: "not applied"}[fate], key=key)
+
+
+class CommandLine:
+    """Each deposit is a new process, so it remembers nothing of earlier ones."""
+
+    EXIT_CODES = {"applied": [0], "reply gone": [1], "refused": [5], "not applied": [3, 5], "unknown": [6]}
+
+    def __init__(self, endpoints):
+        self.endpoints = endpoints
+
+    def deposit(self, name, key=None, seconds=SECONDS):
+        flags = ["--to", self.endpoints, "--timeout", f"{int(seconds * 1000)}ms", "-o", "json"]
+        flags += ["--idempotency-key", key] if key else []
+        request = json.dumps({"name": name, "cents": 5})
+        code, out, errors = process.run([settings.PROGRAM, "call", "Deposit", request, *flags], 2 * SECONDS)
+
+        called = json.loads(out)
+        outcome = called.get("outcome", "not-appended")  # an Error, before anything was sent
+        if outcome in ("not-appended", "skipped"):
+            end = End("not applied")
+        elif outcome == "refused":
+            end = End("refused", STATUS_NAMES[called["status"]], code=called["code"])
+        elif called["response"] is not None:
+            end = End("applied", cents=int(called["response"]["cents"]), position=int(called["position"]))
+        else:
+            end = End("reply gone" if outcome == "applied" else outcome, key=called["idempotency_key"])
+
+        assert code in self.EXIT_CODES[end.outcome], f"exit {code}: {out}{errors}"
+        return end

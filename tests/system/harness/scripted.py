@@ -15,7 +15,10 @@ import h2.connection
 import h2.events
 from grpc import StatusCode
 
-DEPOSIT = "/bank.v1.Bank/Deposit"
+from harness.bank import DEPOSIT, field
+
+PING = "/lockstep.v1.Lockstep/Ping"
+REFLECTION = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
 BALANCE = b"\x10\x05"  # an AccountBalance of 5 cents
 SERVING = b"\x08\x01"  # a HealthCheckResponse
 PREFACE_BYTES = 24
@@ -47,19 +50,12 @@ def framed(message):
     return b"\0" + len(message).to_bytes(4) + message
 
 
-def field(number, data):
-    """Encode a protobuf field of bytes."""
-    size, head = len(data), bytes([number << 3 | 2])
-    while size > 127:
-        head += bytes([size & 127 | 128])
-        size >>= 7
-    return head + bytes([size]) + data
-
-
 class ScriptedServer:
-    def __init__(self, other_methods):
-        """other_methods has the response of each further path that the server knows."""
-        self.other_methods = other_methods
+    def __init__(self, descriptor):
+        """`descriptor` is the FileDescriptorProto of bank.proto."""
+        # One response serves both of reflection's questions: it has the file, and the list of services.
+        services = field(1, field(1, b"bank.v1.Bank"))
+        self.other_methods = {REFLECTION: field(4, field(1, descriptor)) + field(6, services), PING: b""}
         self.script, self.attempts = [], []
         self.resets = 0
         self.listener = socket.create_server(("127.0.0.1", 0))

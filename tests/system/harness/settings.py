@@ -34,6 +34,7 @@ DUMP_LOG = BUILD / "tests" / "system" / "dump_log"
 IN_FLIGHT = BUILD / "tests" / "system" / "in_flight"  # a load through the C client
 KEYED_LOAD = BUILD / "tests" / "system" / "keyed_load"  # a load of commands with dated keys
 PROPOSE_LINES = BUILD / "tests" / "system" / "propose_lines"  # blocking calls of the C client
+CALL_LINES = BUILD / "tests" / "system" / "call_lines"  # the same for the methods of a service
 WRONG_CLOCK = BUILD / "tests" / "system" / "wrong_clock.so"  # preloaded: sets the wall clock a day ahead
 BAD_DISK = BUILD / "tests" / "system" / "bad_disk.so"  # preloaded: makes the disk slow, hang or fail
 RECORDER = BUILD / "tests" / "model" / "powercut" / "recorder.so"  # preloaded: records every call that changes a file

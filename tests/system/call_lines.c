@@ -1,0 +1,46 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* call_lines.c - `call_lines ENDPOINTS METHOD` calls the method with the C library for each line of standard input.
+ * A line is DEADLINE_MS, the request in hexadecimal, and optionally an idempotency key. The answer is a line with the
+ * fate, the error, the status, the code, the position, the key and the response in hexadecimal. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "lockstep/client.h"
+
+enum { LINE_BYTES_MAX = 512 };
+
+int main(int argc, char **argv)
+{
+    if (argc != 3) return 2;
+
+    const struct lockstep_client_options options = {.size = sizeof options, .endpoints = argv[1]};
+    struct lockstep_client *client;
+    if (lockstep_client_open(&options, &client, NULL, 0) != 0) return 2;
+
+    setlinebuf(stdout);
+    for (char line[LINE_BYTES_MAX]; fgets(line, sizeof line, stdin) != NULL;) {
+        char *rest = NULL;
+        const char *deadline = strtok_r(line, " \n", &rest);
+        const char *hex = strtok_r(NULL, " \n", &rest);
+        const char *key = strtok_r(NULL, " \n", &rest);
+
+        uint8_t message[LINE_BYTES_MAX / 2];
+        uint64_t deadline_ms;
+        if (hex == NULL || !text_parse_u64(deadline, &deadline_ms) || !text_parse_hex(hex, strlen(hex), message)) break;
+
+        const struct lockstep_unary_request request = {argv[2], message, strlen(hex) / 2, (uint32_t)deadline_ms, key};
+        struct lockstep_unary_details details;
+        struct lockstep_result result;
+        (void)lockstep_client_call_wait(client, &request, &result, &details);
+
+        printf("%d %d %" PRId32 " %" PRId32 " %" PRIu64 " %s ", (int)result.fate, result.error, details.status,
+               result.code, result.position, details.idempotency_key);
+        for (size_t i = 0; i < result.reply_bytes; i++) printf("%02x", result.reply[i]);
+        putchar('\n');
+    }
+
+    lockstep_client_close(client);
+    return 0;
+}
