@@ -113,7 +113,9 @@ class Program(unittest.TestCase):
         groups = dict(re.findall(r"(?m)^(\S.*)\n((?:  .*\n)+)", run("help")[1]))
         titles = list(groups)
         self.assertEqual(titles[0], "Common commands")
-        self.assertEqual(re.findall(r"(?m)^  (\w+)", groups[titles[0]]), ["local", "status", "propose", "query"])
+        self.assertEqual(
+            re.findall(r"(?m)^  (\w+)", groups[titles[0]]), ["local", "status", "call", "propose", "query"]
+        )
         self.assertEqual(titles, sorted(titles, key=lambda title: title.startswith("Extension: ")))
 
         commands = [json.loads(line) for line in run("help", "-o", "json")[1].splitlines()]
