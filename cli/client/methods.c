@@ -5,7 +5,6 @@
 
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "base/text.h"
 #include "clients/c/call.h"
@@ -19,7 +18,7 @@ enum {
     REFLECTION_TELL_SERVICES = 6,
     REFLECTION_SERVICE = 1,
 };
-enum { METHODS_DESCRIPTORS_BYTES_MAX = 16 << 20, METHODS_RETRY_US = 100000 };
+enum { METHODS_DESCRIPTORS_BYTES_MAX = 16 << 20 };
 
 /* --- descriptors --- */
 
@@ -112,14 +111,24 @@ static void methods_list_services(struct slice response, struct buffer *names)
     }
 }
 
-/* Ask one node for the methods. Returns an exit code. */
-static int methods_fetch_once(const struct cli *cli, struct lockstep_client *client, struct served_methods *ret)
+/* A node that lags would describe an older version of the services, and one that is starting would describe none. A
+ * follower read makes the client's node catch up. Every client may ask for the shard map, so that is the query. */
+static int methods_await_node(struct lockstep_client *client, struct lockstep_result *ret)
+{
+    const struct lockstep_query query = {.kind = KIND_GET_MAP, .consistency = LOCKSTEP_FOLLOWER};
+    return lockstep_query_wait(client, &query, ret);
+}
+
+int methods_fetch(const struct cli *cli, struct lockstep_client *client, struct served_methods *ret)
 {
     struct lockstep_result result;
     struct buffer names;
+    *ret = (struct served_methods){0};
+    buffer_open(&ret->descriptors, METHODS_DESCRIPTORS_BYTES_MAX);
     buffer_open(&names, METHODS_DESCRIPTORS_BYTES_MAX);
 
-    if (methods_reflect(client, REFLECTION_ASK_SERVICES, slice_of("*"), &result) == 0)
+    if (methods_await_node(client, &result) == 0 &&
+        methods_reflect(client, REFLECTION_ASK_SERVICES, slice_of("*"), &result) == 0)
         methods_list_services(result_reply(&result), &names);
     for (struct slice rest = slice_of_buffer(&names); rest.size > 0 && result.error == 0;)
         (void)methods_fetch_symbol(client, slice_split(&rest, '\n'), &ret->descriptors, &result);
@@ -131,45 +140,8 @@ static int methods_fetch_once(const struct cli *cli, struct lockstep_client *cli
     buffer_close(&names);
 
     if (result.error != 0) return cli_fail_result(cli, "call", &result);
-    return has_memory ? EXIT_OK : cli_fail(cli, EXIT_FAILED, "call", "", "out of memory");
-}
-
-/* Wait for a node that has applied what was committed when the wait began. Returns an exit code. */
-static int methods_await_node(const struct cli *cli, struct lockstep_client *client)
-{
-    const uint64_t timeout_ms = cli->timeout_ms != 0 ? cli->timeout_ms : LOCKSTEP_DEADLINE_MS_DEFAULT;
-    const uint64_t deadline_ns = cli_now_ns() + timeout_ms * 1000000;
-    struct lockstep_result result;
-    struct lockstep_status status;
-    uint64_t commit_index = 0;
-
-    while (cli_now_ns() < deadline_ns) {
-        if (lockstep_status_wait(client, 0, &result, &status) != 0) return cli_fail_result(cli, "call", &result);
-        if (commit_index == 0 && status.leader[0] != 0) commit_index = status.commit_index;
-        if (commit_index != 0 && status.applied_index >= commit_index) return EXIT_OK;
-
-        (void)client_endpoint_leave(client);
-        (void)usleep(METHODS_RETRY_US);
-    }
-
-    result = (struct lockstep_result){
-        .error = LOCKSTEP_EUNAVAILABLE, .fate = LOCKSTEP_NOT_APPENDED, .text = "no node has a running state machine"};
-    return cli_fail_result(cli, "call", &result);
-}
-
-int methods_fetch(const struct cli *cli, struct lockstep_client *client, struct served_methods *ret)
-{
-    *ret = (struct served_methods){0};
-    buffer_open(&ret->descriptors, METHODS_DESCRIPTORS_BYTES_MAX);
-
-    int rc = methods_fetch_once(cli, client, ret);
-    if (rc != EXIT_OK || ret->count > 0) return rc;
-
-    /* A node that is starting does not know the services yet. */
-    rc = methods_await_node(cli, client);
-    if (rc == EXIT_OK) rc = methods_fetch_once(cli, client, ret);
-    if (rc != EXIT_OK || ret->count > 0) return rc;
-
+    if (!has_memory) return cli_fail(cli, EXIT_FAILED, "call", "", "out of memory");
+    if (ret->count > 0) return EXIT_OK;
     return cli_fail(cli, EXIT_REFUSED, "call", "use 'lockstep propose' and 'lockstep query'",
                     "the state machine has no gRPC service of its own");
 }

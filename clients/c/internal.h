@@ -405,7 +405,7 @@ static inline uint32_t client_next_pause_ms(uint32_t pause_ms)
 
 /* When to try again after a rejection by a busy node: no sooner than the node asks, and later after each rejection.
  * Up to 50% of jitter spreads the retries. The clock's nanoseconds are random enough for that. */
-static inline uint64_t client_back_off(uint32_t *backoff_ms, uint32_t retry_after_ms, uint64_t now_ns)
+static inline uint64_t client_retry_due_ns(uint32_t *backoff_ms, uint32_t retry_after_ms, uint64_t now_ns)
 {
     *backoff_ms = MAX(MAX(retry_after_ms, 1), MIN(2 * *backoff_ms, CLIENT_BACKOFF_MS_MAX));
     const uint64_t pause_ns = *backoff_ms * CLIENT_MS_NS;

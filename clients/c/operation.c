@@ -975,7 +975,7 @@ static void operation_retry(struct operation *operation, const struct attempt *f
 
     /* Back-pressure: stay with this node, and wait at least as long as it asks. */
     if (failed->error == LOCKSTEP_EFULL) {
-        sleep_until(operation, client_back_off(&operation->backoff_ms, failed->retry_after_ms, now_ns));
+        sleep_until(operation, client_retry_due_ns(&operation->backoff_ms, failed->retry_after_ms, now_ns));
         return;
     }
 

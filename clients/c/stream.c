@@ -481,7 +481,7 @@ static void stream_answer(void *owner, struct endpoint *from, const uint8_t *byt
         grpc_client_cancel(stream->call);
         if (!is_busy) endpoint_redirect(stream->at, (struct slice){NULL, 0});
         stream_lose_call(stream, LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, open->text, false);
-        if (is_busy) stream->seek_ns = client_back_off(&stream->backoff_ms, CLIENT_RETRY_MS_MIN, client_now_ns());
+        if (is_busy) stream->seek_ns = client_retry_due_ns(&stream->backoff_ms, CLIENT_RETRY_MS_MIN, client_now_ns());
         return;
     }
 
@@ -529,5 +529,5 @@ static void stream_call_end(void *owner, struct endpoint *from, const struct grp
     if (transient && !attempt.not_appended && stream->message_count > 0) attempt.error = LOCKSTEP_EUNKNOWN;
     stream_lose_call(stream, attempt.error, fate, attempt.text, attempt.leader.size > 0);
     if (attempt.error == LOCKSTEP_EFULL)
-        stream->seek_ns = client_back_off(&stream->backoff_ms, attempt.retry_after_ms, client_now_ns());
+        stream->seek_ns = client_retry_due_ns(&stream->backoff_ms, attempt.retry_after_ms, client_now_ns());
 }

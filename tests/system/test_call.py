@@ -141,6 +141,24 @@ class CommandLine(BankCase):
         self.assertEqual((follower.returncode, out), (6, ""))
         self.assertIn("the stream was interrupted", errors)
 
+    def test_a_node_that_is_starting_does_not_hide_the_methods(self):
+        self.start_bank()
+        first, *others = self.nodes.nodes
+        for node in self.nodes.nodes:
+            node.kill()
+        first.start()
+        first.status_now()
+
+        code, _, errors = self.call("--timeout", "500ms")
+        self.assertIn(code, (3, 4), errors)
+
+        calling = futures.ThreadPoolExecutor(1).submit(
+            self.call, "Deposit", '{"name":"a","cents":1}', "--timeout", "2m"
+        )
+        for node in others:
+            node.start()
+        self.assertEqual(calling.result(SECONDS)[0], 0)
+
     def test_a_state_machine_without_a_service_is_named(self):
         self.endpoints = self.cluster(nodes=1).start().ready().client_endpoint
         code, _, errors = self.call("Put")

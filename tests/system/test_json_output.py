@@ -173,6 +173,7 @@ SUCCEEDING = """
 
 # These need another kind of cluster, or a compiler. Here they must at least report their error as JSON.
 FAILING = """
+    call Deposit
     ask a/b c
     show a/b
     list a

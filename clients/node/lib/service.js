@@ -27,6 +27,7 @@ function isPath(method) {
  * handler's error.
  * @param {Buffer} reply
  * @param {Failure} end
+ * @returns {import('./pb').Message | undefined}
  */
 function responseOf(reply, { status, why, trailers }) {
   if (trailers['lockstep-outcome'] === 'refused')

@@ -26,11 +26,12 @@ test('a whole number is a bigint only beyond 2^53, and no text or double is take
 
 test('an idempotency key ages while the host is suspended', (t) => {
   const request = new Request(Infinity);
-  request.noteCommand(true);
+  request.generateKey();
+  request.noteCommand();
 
   const resumedAt = Date.now() + 60000;
   t.mock.method(Date, 'now', () => resumedAt);
-  assert.throws(() => request.noteCommand(true), /may forget its key/);
+  assert.throws(() => request.noteCommand(), /may forget its key/);
 });
 
 test('a value that would arrive as something else is not sent, and the error names its field', () => {

@@ -18,6 +18,7 @@ from grpc import StatusCode
 from harness.bank import DEPOSIT, field
 
 PING = "/lockstep.v1.Lockstep/Ping"
+QUERY = "/lockstep.v1.Lockstep/Query"
 REFLECTION = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
 BALANCE = b"\x10\x05"  # an AccountBalance of 5 cents
 SERVING = b"\x08\x01"  # a HealthCheckResponse
@@ -55,7 +56,7 @@ class ScriptedServer:
         """`descriptor` is the FileDescriptorProto of bank.proto."""
         # One response serves both of reflection's questions: it has the file, and the list of services.
         services = field(1, field(1, b"bank.v1.Bank"))
-        self.other_methods = {REFLECTION: field(4, field(1, descriptor)) + field(6, services), PING: b""}
+        self.other_methods = {REFLECTION: field(4, field(1, descriptor)) + field(6, services), PING: b"", QUERY: b""}
         self.script, self.attempts = [], []
         self.resets = 0
         self.listener = socket.create_server(("127.0.0.1", 0))
