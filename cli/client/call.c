@@ -3,14 +3,14 @@
  *
  * The types of the messages come from a node (methods.c), and a transcoder converts them in this program. The call
  * itself is the client library's, so it has an idempotency key and is retried like any other. Thread: main. */
-#include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #include "base/text.h"
+#include "base/text_reader.h"
 #include "cli/client/methods.h"
 #include "cli/common/output.h"
 #include "clients/c/call.h"
@@ -213,27 +213,25 @@ static int caller_send(struct caller *caller, struct slice json)
 /* Make a call for each line of standard input, one after the other. Returns the exit code. */
 static int caller_send_lines(struct caller *caller)
 {
-    char *line = NULL;
-    size_t capacity = 0;
+    struct text_reader reader;
+    text_reader_open(&reader, STDIN_FILENO, false);
     int exit_code = EXIT_OK;
     caller->may_continue = true;
 
-    for (ssize_t bytes; caller->may_continue && (bytes = getline(&line, &capacity, stdin)) >= 0;) {
-        const size_t mark_bytes = caller->line == 0 ? text_mark_bytes(line, (size_t)bytes) : 0;
-        const struct slice json = slice_between(line + mark_bytes, line + bytes);
-        caller->line++;
-
+    for (const char *line; caller->may_continue && (line = text_reader_next(&reader)) != NULL;) {
         /* The transcoder would take an empty line for an empty request. */
-        if (strspn(json.data, " \t\r\n") == json.size) continue;
+        if (text_reader_is_blank(slice_of(line))) continue;
 
+        caller->line = reader.line_count;
         text_format(caller->what, sizeof caller->what, "call: line %" PRIu64, caller->line);
-        const int rc = caller_send(caller, json);
+        const int rc = caller_send(caller, slice_of(line));
         if (rc != EXIT_OK) exit_code = rc;
         (void)fflush(stdout);
     }
 
-    if (ferror(stdin)) exit_code = cli_fail(caller->cli, EXIT_FAILED, "standard input", "", "%s", strerror(errno));
-    free(line);
+    if (caller->may_continue && reader.status != TEXT_READER_ENDED)
+        exit_code = cli_fail(caller->cli, EXIT_FAILED, "call", "", "%s", reader.why);
+    text_reader_close(&reader);
     return exit_code;
 }
 
