@@ -4,6 +4,7 @@
 import json
 import subprocess
 import threading
+import time
 from concurrent import futures
 
 from harness import bank, process, settings
@@ -15,13 +16,23 @@ KILLS = settings.by_length(1, 2, 10)
 
 
 class BankCase(Case):
-    def start_bank(self, **options):
-        folder = bank.copy(self.directory)
-        bank.shell(folder, f"make LOCKSTEP={settings.PROGRAM}")
-        self.nodes = self.cluster(machine=str(folder / "bank.so"), **options)
+    def start_bank(self, environment=(), **options):
+        self.folder = bank.copy(self.directory)
+        bank.shell(self.folder, f"make LOCKSTEP={settings.PROGRAM}")
+        self.nodes = self.cluster(machine=str(self.folder / "bank.so"), **options)
         self.nodes.machine_may_fail = False
+        for node in self.nodes.nodes:
+            node.environment.update(environment)
         self.nodes.start().ready()
         self.endpoints = ",".join(self.nodes.endpoints())
+
+    def start_clients(self):
+        return {
+            "python": bank.Package(self.addCleanup, self.endpoints, "python"),
+            "node": bank.Package(self.addCleanup, self.endpoints, "node"),
+            "c": bank.CLibrary(self.enterContext, self.endpoints),
+            "shell": bank.CommandLine(self.endpoints),
+        }
 
     def call(self, *words, stdin=""):
         return process.run([settings.PROGRAM, "call", *words, "--to", self.endpoints], SECONDS, stdin=stdin.encode())
@@ -30,12 +41,7 @@ class BankCase(Case):
 class KilledLeaders(BankCase):
     def test_each_call_is_applied_once(self):
         self.start_bank()
-        clients = {
-            "python": bank.Package(self.addCleanup, self.endpoints, "python"),
-            "node": bank.Package(self.addCleanup, self.endpoints, "node"),
-            "c": bank.CLibrary(self.enterContext, self.endpoints),
-            "shell": bank.CommandLine(self.endpoints),
-        }
+        clients = self.start_clients()
         counts = dict.fromkeys(clients, 0)
         is_stopped = threading.Event()
         self.addCleanup(is_stopped.set)
@@ -72,6 +78,21 @@ class KilledLeaders(BankCase):
 
         # All clients share the application's own keys.
         self.assertEqual({client.deposit("shared", "order-1").cents for client in clients.values()}, {5})
+
+
+class WrongClocks(BankCase):
+    def test_the_first_call_succeeds_although_the_clients_clock_is_a_day_slow(self):
+        a_day_ahead = {"LD_PRELOAD": str(settings.WRONG_CLOCK), "WRONG_CLOCK": self.directory}
+        self.start_bank(a_day_ahead, nodes=1, sections={"testing": {"keys": 64}})
+        clients = self.start_clients()
+        clients["stub"] = bank.Stub(self.enterContext, self.endpoints, self.folder, "Python")
+
+        # Once the cluster has dropped a key of its own time, it rejects the dates of this host's clock.
+        for _ in range(70):
+            clients["python"].deposit("filler")
+        self.assertEqual(clients["c"].deposit("c", f"lockstep-{int(time.time() * 1000)}-a").outcome, "unknown")
+        for name, client in clients.items():
+            self.assertEqual([client.deposit(name).cents for _ in range(2)], [5, 10], name)
 
 
 class CommandLine(BankCase):

@@ -5,7 +5,7 @@ machine, and the cases that need a node which misbehaves."""
 import itertools
 
 from harness import settings
-from harness.case import full_length_only, main
+from harness.case import Case, full_length_only, main
 from harness.clients import SECONDS, Failure, behaviour, open_clients
 from harness.waiting import until
 from test_clients import BEYOND_A_CONNECTION, HIGH, WorkersCase, numbers, results
@@ -307,6 +307,17 @@ class Entities(WorkersCase):
         self.answer_all_jobs(client, answers)
         own = [letter for letter in self.dead_letters() if letter.message.to.startswith(f"{client.box}/")]
         self.assertEqual(len(own), len(answers))
+
+
+class WrongClock(Case):
+    def test_a_message_is_handled_once_although_the_clients_clock_is_a_day_slow(self):
+        cluster = self.cluster(nodes=1, machine=build(BOXES, f"{self.directory}/boxes.so"))
+        cluster.nodes[0].environment.update(LD_PRELOAD=str(settings.WRONG_CLOCK), WRONG_CLOCK=self.directory)
+        cluster.start().ready()
+
+        for client in open_clients(self, cluster.endpoints()):
+            box = f"box/{client.driver.language}"
+            self.assertEqual([client.ask(address=box, message="add")["answer"]["count"] for _ in range(2)], [1, 2])
 
 
 class Permissions(ClientCase):
