@@ -97,6 +97,7 @@ lib_cli = static_library(
   'cluster/status.c',
   'cluster/status_application.c',
   'cluster/support.c',
+  'cluster/upgrade_check.c',
   'node/cert.c',
   'node/config.c',
   'node/config_data.c',

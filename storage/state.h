@@ -266,6 +266,7 @@ struct storage_shared {
 
     _Atomic uint64_t keep_more_bytes;            /* in addition to keep_bytes */
     _Atomic uint64_t retain_index, retain_bytes; /* storage_retain(); retain_bytes 0 = nothing is retained */
+    _Atomic raft_index compact_through;          /* storage_compact_through(); 0 = nothing is owed */
     _Atomic uint64_t expired_ns;                 /* storage_expire(); 0 = it was not called */
 
     /* Corruption that a reader found on this disk: the highest corrupt snapshot, and the highest corrupt entry. They

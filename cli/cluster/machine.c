@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine.c - `lockstep machine upgrade`, `store`, `versions`, `skip`, and `lockstep cluster finalize-upgrade`.
+/* machine.c - `lockstep machine upgrade`, `store`, `versions`, `skip`, `member snapshot` and `cluster finalize-upgrade`.
  *
  * Except for the listings, each command is an *action* of the ChangeMachine RPC. The command first checks the plugin
  * file locally, and compares it with the node's answer to DescribeMachine. It then repeats the same ChangeMachine
@@ -18,6 +18,7 @@
 #include "base/slice.h"
 #include "base/text.h"
 #include "cli/cluster/backfills.h"
+#include "cli/cluster/upgrade_check.h"
 #include "cli/common/admin.h"
 #include "cli/kit/check.h"
 #include "cli/common/output.h"
@@ -449,7 +450,9 @@ static int action_prepare(struct action *a, const char *word)
     if (a->request.action == ACTION(FINALIZE_UPGRADE)) return finalize_check_releases(a);
 
     if (a->request.action == ACTION(STORE)) return EXIT_OK;
-    code = action_announce_format(a, a->plugin.runtime.format);
+    if (path != NULL && upgrade_check_finds_new_errors(cli, a->client, a->node, &a->plugin))
+        code = cli_confirm(cli, CONFIRM, a->node->cluster);
+    if (code == EXIT_OK) code = action_announce_format(a, a->plugin.runtime.format);
     if (code != EXIT_OK) return code;
     if (a->plugin.is_managed) return action_announce_map(a);
     return is_id ? action_find_version(a, word) : EXIT_OK;
@@ -533,6 +536,15 @@ static void upgrade_request_plan(struct action *a)
     a->request.stop_for_drawbacks = true;
 }
 
+static void action_close(struct action *a)
+{
+    admin_free(a->response);
+    admin_free(a->node);
+    lockstep_client_close(a->client);
+    free(a->plans);
+    free(a->plugin.file.bytes);
+}
+
 /* Run an action from start to finish, on every shard if necessary. `path` is a plugin file, a version id or NULL.
  * Only SKIP uses `position`. */
 static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, const char *path, uint64_t position)
@@ -556,11 +568,7 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     if (code == EXIT_OK && is_upgrade && cli->values[DETACH] == NULL)
         code = is_for_all ? upgrade_await_shards(&a, map) : backfills_await(cli, a.client, a.response->index);
 
-    admin_free(a.response);
-    admin_free(a.node);
-    lockstep_client_close(a.client);
-    free(a.plans);
-    free(a.plugin.file.bytes);
+    action_close(&a);
     return code;
 }
 
@@ -686,6 +694,43 @@ static int machine_skip_run(struct cli *cli)
     return action_run(cli, ACTION(SKIP), NULL, position);
 }
 
+/* Connect to the member `name`. If --to leads there, that address is kept, because it may be a forwarded port. */
+static int action_connect_to_member(struct action *a, const char *name)
+{
+    const int code = action_connect(a);
+    if (code != EXIT_OK || strcmp(a->node->node, name) == 0) return code;
+
+    struct cli at_member = *a->cli;
+    for (size_t i = 0; i < a->node->n_members; i++) {
+        if (strcmp(a->node->members[i]->name, name) != 0) continue;
+
+        at_member.to = a->node->members[i]->client;
+        lockstep_client_close(a->client);
+        a->client = NULL;
+        return cli_connect(&at_member, &a->client);
+    }
+    return cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name, "'lockstep member list' shows the names",
+                    "no member is named %.64s", name);
+}
+
+static int member_snapshot_run(struct cli *cli)
+{
+    struct action a = {.cli = cli, .request = LOCKSTEP__V1__CHANGE_MACHINE_REQUEST__INIT};
+    a.request.action = ACTION(SNAPSHOT);
+    a.request.member = (char *)(uintptr_t)cli->words[0];
+
+    int code = action_connect_to_member(&a, cli->words[0]);
+    if (code == EXIT_OK) code = action_perform(&a);
+
+    action_close(&a);
+    return code;
+}
+
+static const struct cli_flag snapshot_flags[] = {
+    [CONFIRM] = {"confirm", "CLUSTER", "confirm with the cluster name instead of being prompted"},
+    {NULL, NULL, NULL},
+};
+
 static const struct cli_flag skip_flags[] = {
     [CONFIRM] = {"confirm", "CLUSTER", "confirm with the cluster name instead of being prompted"},
     [LIST] = {"list", NULL, "only list the last 64 skipped commands, newest first, with reasons and backtraces"},
@@ -736,7 +781,8 @@ const struct command command_machine_upgrade = {
                "too. --force with --confirm skips both the way back and the comparison of the rows.\n" DETAILS_DEPLOY
                "The plugin is uploaded to the leader, which sends it to other hosts only over TLS. Without TLS, run "
                "'lockstep machine store' on each host first.\n"
-               "Diagnostics from 'lockstep machine check' are printed as warnings and do not stop the upgrade. For "
+               "Diagnostics from 'lockstep machine check' are printed as warnings. You must confirm a file with an "
+               "error that the active version lacks, unless it is the previous version. For "
                "a managed state machine, the output also reports whether convert() runs; with -o json, \"map\" is "
                "converted, same_version or no_convert.\n"
                "With shards, every shard completes its dry run before the shards switch one at a time. If the "
@@ -795,6 +841,24 @@ const struct command command_machine_skip = {
     .timeout = "no limit while the cluster answers",
     .flags = skip_flags,
     .run = machine_skip_run,
+};
+
+const struct command command_member_snapshot = {
+    .name = "member snapshot",
+    .group = HELP_GROUP_MEMBERS,
+    .words = "NAME",
+    .text = "make a member take a snapshot and compact its log now",
+    .details = "Returns when the member has stored and verified a snapshot that includes every command it knew to be "
+               "committed. A restart then replays nothing from before. The log is compacted as after any snapshot.\n"
+               "  lockstep member snapshot n1\n"
+               "If the members' states differ and no majority agrees, this is how you choose the state to keep. After "
+               "your confirmation, the member erases its whole log before the snapshot, so that nobody replays it. "
+               "'lockstep explain states_disagree' lists all steps.\n" DETAILS_LEADER,
+    .talks = true,
+    .takes_shard = true,
+    .timeout = "no limit while the cluster answers",
+    .flags = snapshot_flags,
+    .run = member_snapshot_run,
 };
 
 const struct command command_cluster_finalize_upgrade = {

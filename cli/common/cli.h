@@ -138,6 +138,7 @@ struct command {
     X(command_member_replace)                                                                                          \
     X(command_member_move)                                                                                             \
     X(command_member_set_priority)                                                                                     \
+    X(command_member_snapshot)                                                                                         \
     X(command_serve)                                                                                                   \
     X(command_config_check)                                                                                            \
     X(command_cluster_init)                                                                                            \

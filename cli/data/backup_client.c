@@ -88,7 +88,7 @@ static int link_ask(void *context, const struct backup_request *request, struct 
 
         const Lockstep__V1__BackupResponse *r = link->response;
         *ret = (struct backup_answer){r->cluster_id, r->index,    r->total_bytes, r->chunk_bytes,
-                                      r->data.data,  r->data.len, r->time_ns};
+                                      r->data.data,  r->data.len, r->time_ns,     r->base_min};
 
         /* A member of an earlier incarnation may still run. */
         bool is_foreign = !backup_is_first_request(request) && r->cluster_id != request->cluster_id;

@@ -144,6 +144,7 @@ static const struct {
     {"member replace", complete_members},
     {"member move", complete_members},
     {"member set-priority", complete_members},
+    {"member snapshot", complete_members},
 };
 
 /* --- the line --- */

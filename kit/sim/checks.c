@@ -744,6 +744,7 @@ void checks_after_iteration(struct member *m)
 
     if (m->host.node->counters.state_differs != 0) machine_changes_check_alarm(m);
     machine_changes_check_replay(m);
+    divergence_check_calls(m);
     if (sim_disk_powered(m->host.disk)) check_node_tables(m);
 
     m->world->counts[COUNT_STATE_TRANSFERS] += m->host.node->counters.state_transfers - m->seen.state_transfers;

@@ -1,12 +1,25 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* divergence.c - corrupts the state of one follower in a healthy cluster, under the conditions that make detection
- * hardest: the follower hears only the leader, and the replicas may already disagree about a reply (A35). */
+ * hardest: the follower hears only the leader, and the replicas may already disagree about a reply (A35).
+ * It also checks that no injected divergence makes a node reject all calls (A36). */
 #include "server/node/layers.h"
 #include "kit/sim/world.h"
 
 /* A checkpoint, the reports that make a majority, and the report that passes it on take a second each. The bound is
  * shorter than the wait for a reset of the reply hash, which must not be needed. */
 #define OUTVOTED_NS (7 * SIM_S)
+
+/* All injected divergences lead to the same wrong state, and an odd number of voters cannot split evenly. */
+bool divergence_leaves_majority(const struct world *world)
+{
+    return world->plan.fault_ns[FAULT_MEMBERS] == 0 && world->plan.listed % 2 == 1;
+}
+
+void divergence_check_calls(const struct member *m)
+{
+    if (node_lacks_majority(m->host.node))
+        world_violated(m->world, "A36: n%u rejects calls, although a majority can agree on a state", m->i + 1);
+}
 
 /* Choose the follower whose state will be corrupted. Returns NULL if a member is down or has no state hash, or if
  * the remaining voters would not be a majority. */

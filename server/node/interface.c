@@ -248,6 +248,7 @@ bool node_removed(const struct node *node) { return replication_removed(&node->r
 bool node_machine_refuses(const struct node *node) { return apply_machine_refuses(&node->apply); }
 uint64_t node_key_retention_ns(const struct node *node) { return node_keys_retention_ns(&node->requests); }
 uint64_t node_key_time_ms(const struct node *node, uint64_t date_ms, bool always) { return node_keys_time_ms(&node->requests, date_ms, always); }
+bool node_lacks_majority(const struct node *node) { return node->rejects_calls; }
 const struct session_limits *node_sessions(const struct node *node) { return apply_sessions(&node->apply); }
 struct node_watch_view node_watch_view(struct node *node) { return requests_watch_view(&node->requests); }
 int node_backup(struct node *node, const struct backup_request *request, uint64_t tag)

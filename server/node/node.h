@@ -103,6 +103,7 @@ struct node_options {
     uint64_t election_timeout_ns, heartbeat_ns;
     enum node_init init;      /* for tests: as if node_cluster_init() were called continuously */
     bool allows_shards;       /* otherwise a machine that says that it is a shard is halted (X1) */
+    bool trusts_hash;         /* for tests: a plain state machine's hash() counts like that of a runtime (D9) */
     bool is_read_only;        /* as the leader, append no command and no tick */
     char trusted_peers[1024]; /* names, with commas, that may lead this node whatever its log and its file say (I4) */
     char confirm_move[16];    /* the operator's confirmation that the file's addresses are a move, not a copy (I6) */
@@ -379,12 +380,13 @@ enum node_machine_action {
     NODE_MACHINE_FINALIZE_UPGRADE, /* the leader: raise the format level */
     NODE_MACHINE_CONFIGURED,       /* as UPGRADE, to the file that all members are configured with */
     NODE_MACHINE_KEY_RETENTION,    /* the leader: show or change the retention of idempotency keys */
+    NODE_MACHINE_SNAPSHOT,         /* any node: take a snapshot now */
 };
 
 struct node_machine_request {
     enum node_machine_action action;
     struct version_id id;     /* STORE, UPGRADE */
-    uint64_t ticket;          /* UPGRADE, CONFIGURED: a random number, not 0; another ticket begins another attempt */
+    uint64_t ticket;          /* UPGRADE, CONFIGURED, SNAPSHOT: a random number, not 0, for each attempt */
     bool confirmed;           /* SKIP, UPGRADE: decide even though a member may have answered the command (X5) */
     bool is_dry_run;          /* UPGRADE, CONFIGURED: end after the dry run */
     bool is_forced;           /* UPGRADE, CONFIGURED: check neither pending work nor rows */
@@ -394,6 +396,7 @@ struct node_machine_request {
     bool is_of_shard;         /* UPGRADE, CONFIGURED, FINALIZE_UPGRADE: the caller knows that the cluster is a shard */
     log_position position;    /* SKIP */
     uint32_t key_retention_s; /* KEY_RETENTION; 0 = change nothing */
+    const char *member;       /* SNAPSHOT: the name of the node that is meant. `confirmed` also erases its log (D9) */
     char client[NODE_SOURCE_BYTES_MAX]; /* who asks, for the log */
     /* STORE: the bytes from `offset` on, of a file of total_bytes. */
     const uint8_t *chunk;
@@ -441,6 +444,12 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
 
 /* Whether commands and queries are rejected because the state machine is halted (X4) or has diverged (D2). */
 bool node_machine_refuses(const struct node *node);
+
+/* Whether this node rejects calls, except local queries, because no majority can agree on the state (D9). */
+bool node_lacks_majority(const struct node *node);
+#define NODE_NO_MAJORITY_TEXT                                                                                          \
+    "the members' states differ and no majority can agree, so calls are rejected; see `lockstep explain "              \
+    "states_disagree`"
 
 /* Whether this node rejects commands and queries because it may run on a copy of a data directory (I6): its addresses
  * differ from the log's, no member has reached it, and the operator has not confirmed a move. */

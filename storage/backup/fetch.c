@@ -72,6 +72,7 @@ int backup_fetch_newest(struct backup_fetch *f, bool is_stale)
 
     f->cluster_id = answer.cluster_id;
     f->newest = answer.index;
+    f->base_min = answer.base_min;
     f->asked_ns = asked_ns;
     f->time_ns = answer.time_ns;
     f->state_bytes = answer.total_bytes;

@@ -48,7 +48,8 @@ struct backup_answer {
     uint32_t chunk_bytes;
     const uint8_t *bytes; /* valid until the next request */
     size_t count;
-    uint64_t time_ns; /* M11: the majority's time; 0 = not known */
+    uint64_t time_ns;    /* M11: the majority's time; 0 = not known */
+    raft_index base_min; /* NEWEST: a replay from an earlier snapshot may not lead to the cluster's state (D9) */
 };
 
 /* The connection to a cluster. */
@@ -69,8 +70,8 @@ struct backup_fetch {
     bool is_continuous;
     char *why; /* gets a message for the user after each error */
     size_t why_capacity;
-    uint64_t cluster_id; /* this field and the next four: of the last backup_fetch_newest() */
-    raft_index newest;
+    uint64_t cluster_id; /* this field and the next five: of the last backup_fetch_newest() */
+    raft_index newest, base_min;
     uint64_t asked_ns, time_ns;
     uint64_t state_bytes; /* the size of the member's stored state; 0 = not known */
     bool wants_snapshot;  /* a member that has no head that is new enough shall take a snapshot */

@@ -545,6 +545,20 @@ static int follow_skip_gap(struct backup_follow *f)
     return 0;
 }
 
+/* The members' states have differed, and the one that was kept cannot be computed from the log (D9). So only a later
+ * base counts. Each round repeats this, so a process that restarts before it has that base learns of it again. */
+static void follow_drop_disputed_bases(struct backup_follow *f)
+{
+    if (f->fetch.base_min <= f->unbroken || f->fetch.base_min > f->cursor.index) return;
+
+    const bool had_base = follow_base(f) != NULL;
+    f->unbroken = f->fetch.base_min;
+    f->base_again_ns = 0;
+    if (had_base && follow_base(f) == NULL)
+        follow_notify(f, FOLLOW_GAP, "a new base is needed, because the members' states differed until entry %" PRIu64,
+                      f->unbroken);
+}
+
 int backup_follow_log(struct backup_follow *f, char *why, size_t why_capacity)
 {
     f->fetch.why = why;
@@ -567,6 +581,7 @@ int backup_follow_log(struct backup_follow *f, char *why, size_t why_capacity)
         if (rc == LOCKSTEP_EGONE) rc = follow_skip_gap(f);
     }
 
+    if (rc == 0) follow_drop_disputed_bases(f);
     if (rc == 0) follow_report(f, why, why_capacity);
     if (rc == LOCKSTEP_ENOSPC) f->is_full = true;
     return rc;

@@ -200,6 +200,17 @@ void storage_expire(struct storage *s, uint64_t before_ns)
     s->wake(s->wake_context, STORAGE_LOG);
 }
 
+void storage_compact_through(struct storage *s, raft_index index)
+{
+    s->shared.compact_through = index;
+    s->wake(s->wake_context, STORAGE_LOG);
+}
+
+bool storage_compaction_is_owed(const struct storage *s)
+{
+    return s->shared.compact_through != 0;
+}
+
 /* --- installing: loop -------------------------------------------------------------------------------------------- */
 
 /* Whether the log thread has yet to finish the last command. Until then, the loop must not touch the command's
@@ -756,7 +767,7 @@ static int fill_dead_entries(struct storage *s, struct kv_txn *txn, struct table
 struct compaction {
     bool due;            /* another transaction is needed */
     uint64_t bytes_due;  /* bytes to erase until the log has shrunk to the size that is kept */
-    raft_index corrupt;  /* remove all entries up to this index, regardless of keep_bytes (J7); 0 = none */
+    raft_index forced;   /* remove all entries up to this index, regardless of keep_bytes and readers; 0 = none */
     bool leaves_entries; /* the base has jumped over entries that are not erased yet */
 };
 
@@ -820,7 +831,7 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
          * old. */
         bool is_old = intact && s->keep_ns != 0 && snapshot->time_ns - header.time_ns >= s->keep_ns;
         is_old |= intact && header.time_ns < s->log.compact_expired_ns;
-        bool may_stop = intact && follows && erased >= progress->corrupt;
+        bool may_stop = intact && follows && erased >= progress->forced;
         if (may_stop && !is_old && count > progress->bytes_due) {
             progress->due = false;
             break;
@@ -862,14 +873,21 @@ static bool compaction_step(struct storage *s)
 
     /* A corrupt entry forces a compaction, but only once the snapshot covers the entry. */
     struct compaction progress = {.due = true, .bytes_due = s->log.compact_bytes_due};
-    progress.corrupt = atomic_load_explicit(&s->shared.corrupt_entry, memory_order_relaxed);
-    if (progress.corrupt <= s->log.table.base.index || progress.corrupt > s->log.table.snapshot.base.index)
-        progress.corrupt = 0;
-    if (!s->log.compact_due && progress.corrupt == 0) return false;
+    progress.forced = atomic_load_explicit(&s->shared.corrupt_entry, memory_order_relaxed);
+    if (progress.forced <= s->log.table.base.index || progress.forced > s->log.table.snapshot.base.index)
+        progress.forced = 0;
+
+    /* So does an operator. If the loop has replaced that request meanwhile, the exchange leaves the new one. */
+    raft_index through = s->shared.compact_through;
+    if (through > s->log.table.base.index)
+        progress.forced = MAX(progress.forced, through);
+    else if (through != 0)
+        (void)atomic_compare_exchange_strong(&s->shared.compact_through, &through, 0);
+    if (!s->log.compact_due && progress.forced == 0) return false;
 
     /* A corrupt snapshot is no substitute for the entries (J7). */
     if (storage_snapshot_is_corrupt(s, s->log.table.snapshot.base.index)) return false;
-    if (progress.corrupt == 0 && compaction_must_wait(s, &s->log.table)) return false;
+    if (progress.forced == 0 && compaction_must_wait(s, &s->log.table)) return false;
 
     if (transact(s, 0, fill_compact, &progress) != 0) {
         show_snapshot(s); /* restores base_index */

@@ -67,6 +67,11 @@ void storage_retain(struct storage *storage, raft_index index, uint64_t budget_b
  * Without new entries, no later snapshot would make them count as old. Loop. */
 void storage_expire(struct storage *storage, uint64_t before_ns);
 
+/* Erase all entries up to `index`, which the newest snapshot must cover, whatever is to be kept or retained. Loop. */
+void storage_compact_through(struct storage *storage, raft_index index);
+/* Whether that has not been committed yet. Loop. */
+bool storage_compaction_is_owed(const struct storage *storage);
+
 /* --- reading --- */
 
 enum storage_which { STORAGE_SNAPSHOT_NEWEST, STORAGE_SNAPSHOT_INCOMING, STORAGE_SNAPSHOT_WRITTEN };

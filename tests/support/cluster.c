@@ -374,9 +374,12 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .plugin = &cluster->files[m->configured],
         .machine_delay_ns = m->machine_delay_ns,
         .build = m->build,
+        .trusts_hash = cluster->options.trusts_hash,
         .stops_on_fault = cluster->options.stops_on_fault,
         .memory_bytes = 1 << 30, /* only for the warning: a simulated process has no limit */
     };
+    if (cluster->options.format_level != 0)
+        options.build.levels = (struct format_levels){FORMAT_LEVEL_OLDEST, cluster->options.format_level};
     sim_host_configure(&m->host, cluster->options.listed, &options);
     const char *default_peers = cluster->options.trusts_file_only ? "" : "n1,n2,n3,n4,n5,n6,n7,n8";
     snprintf(options.trusted_peers, sizeof options.trusted_peers, "%s",
@@ -465,6 +468,7 @@ void cluster_inherit(struct cluster *cluster, const struct cluster *from)
 {
     lk_assert(cluster->proposals == NULL && from->proposal_count > 0);
     cluster->proposal_capacity = cluster->proposal_count = from->proposal_count;
+    cluster->revoked = from->revoked;
     cluster->proposals = malloc(from->proposal_count * sizeof *from->proposals);
     lk_assert(cluster->proposals != NULL);
     memcpy(cluster->proposals, from->proposals, from->proposal_count * sizeof *from->proposals);

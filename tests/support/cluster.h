@@ -30,6 +30,7 @@ enum {
     CLUSTER_OVERDRAFT = 1000, /* the rules of CLUSTER_V1 refuse this command with code 4; later rules allow it */
     CLUSTER_FAULTY,           /* only this command, CLUSTER_FAULTY_QUERY and a tick meet a cluster_fault */
     CLUSTER_CLOCK,            /* the result of this command depends on cluster_clock_set() */
+    CLUSTER_RANDOM,           /* by the rules of CLUSTER_V1, each run leaves another state; see cluster_revoke() */
 };
 
 /* Members of a struct node_query. The reply to the second query has the greatest size. */
@@ -61,10 +62,12 @@ struct cluster_options {
     uint32_t payload_bytes;         /* of a proposal; at least 8, to hold the proposal's number */
     struct session_limits sessions; /* 0 = cluster_session_limits() */
     enum cluster_version version;   /* the configured file; 0 = CLUSTER_V1 */
+    uint32_t format_level;          /* the highest level of all builds; 0 = that of this build */
     bool bootstraps_at_once;        /* NODE_INIT_AT_ONCE */
     bool is_not_frozen;             /* snapshot_write() reads the live state */
     enum cluster_version spools_from; /* this version and later ones have no snapshot_begin(); 0 = all have it */
     uint64_t spool_ns;                /* how long snapshot_write() of those versions takes */
+    bool trusts_hash;                 /* the machine counts as managed in a dispute (D9) */
     bool stops_on_fault;              /* X5 */
     bool trusts_file_only; /* I4: else raft.trusted_peers names all nodes, in place of files that are kept current */
     bool files_stay;       /* U8: versions' files do not travel */

@@ -12,6 +12,7 @@
 
 enum { CHANGES_MAX = 256 };
 enum { RULES_SHIFT = 28, NUMBER_MASK = (1 << RULES_SHIFT) - 1 };
+enum { NOISE_SHIFT = 20 }; /* CLUSTER_RANDOM changes the byte of the number that begins here */
 
 /* A replica's state. For each position: the number of the proposal, and above RULES_SHIFT the rules that applied it. */
 struct replica {
@@ -22,6 +23,7 @@ struct replica {
     struct lockstep_map *map; /* NULL without options.memtable_bytes */
     enum cluster_version rules;
     uint64_t hash_skew, reply_skew;
+    uint64_t noise; /* the sum of what CLUSTER_RANDOM has added to `numbers` */
     uint32_t *numbers;
     uint64_t count, capacity;
     uint64_t time_ns;                      /* log time of the newest command */

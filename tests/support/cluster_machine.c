@@ -122,6 +122,7 @@ static void remember(struct replica *replica, uint32_t number)
         lk_assert(replica->numbers != NULL);
     }
     replica->numbers[replica->count++] = number;
+    replica->noise += (uint8_t)(number >> NOISE_SHIFT);
 }
 
 /* --- the pairs: the key is a position, and the value begins with the number at that position --- */
@@ -212,7 +213,9 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
         if (rc != 0) return rc;
         lk_assert(command->position > replica->count);
         while (replica->count + 1 < command->position) advance(replica, CLUSTER_NOTHING);
-        advance(replica, (uint32_t)number | (uint32_t)replica->rules << RULES_SHIFT);
+        static uint8_t draws;
+        const uint32_t noise = meaning == CLUSTER_RANDOM && replica->rules == CLUSTER_V1 ? ++draws : 0;
+        advance(replica, (uint32_t)number | noise << NOISE_SHIFT | (uint32_t)replica->rules << RULES_SHIFT);
         lk_assert(command->time_ns >= replica->time_ns); /* machine.h: log time falls only at a rewind's tick */
         replica->time_ns = command->time_ns;
         strcpy(replica->client, command->client);
@@ -245,7 +248,7 @@ static struct lockstep_hash machine_hash(void *machine)
 {
     struct replica *replica = machine;
     (void)machine_misbehave(replica->member, CALL_HASH);
-    struct lockstep_hash hash = {.low = replica->count * replica->rules + replica->hash_skew};
+    struct lockstep_hash hash = {.low = replica->count * replica->rules + replica->hash_skew + replica->noise};
     if (replica->count > 0) hash.high = replica->numbers[replica->count - 1];
     return hash;
 }

@@ -8,6 +8,8 @@ with the final state instead. The memtable is so small that faults meet flushes 
 import collections
 import contextlib
 import itertools
+import re
+import shutil
 import threading
 import time
 from concurrent import futures
@@ -253,16 +255,36 @@ class Managed(MachineCase):
         self.check_states()
         say(f"{len(self.commands)} commands; events between reported gaps: {[len(run) for run in self.event_runs]}")
 
-    def test_replicas_that_diverge_without_a_majority_raise_an_alert_and_keep_serving(self):  # D2
-        cluster = self.cluster(machine=self.plugin(1))
+    def test_replicas_that_all_differ_reject_calls_until_the_operator_has_kept_one_state(self):  # D9
+        self.nodes = cluster = self.cluster(machine=self.plugin(1))
         for node in cluster.nodes:
             node.environment["MACHINE_HOST"] = node.name
         cluster.start().ready().write(b"diverge")
+        kept = cluster.followers(cluster.leader())[0]
 
-        self.wait(lambda: all(node.has_problem("states_disagree") for node in cluster.nodes), WAIT_SECONDS)
-        for node in cluster.nodes:
-            self.assertEqual(node.write(b"enter 1").code, 0)
-            self.assertIn(f"host {node.name}".encode(), node.read(b"all", consistency=pb.CONSISTENCY_LOCAL).reply)
+        def host_of(node):
+            return re.search(rb"host (n\d)", node.read(b"all", consistency=pb.CONSISTENCY_LOCAL).reply)[1].decode()
+
+        self.wait(lambda: all("no majority" in str(node.readyz()) for node in cluster.nodes), WAIT_SECONDS)
+        with self.assertRaisesRegex(grpc.RpcError, "explain states_disagree"):
+            cluster.leader().write(b"enter 1")
+        self.assertEqual([host_of(node) for node in cluster.nodes], [node.name for node in cluster.nodes])
+
+        name = self.json("machine", "versions")["cluster"]
+        self.lockstep("machine", "upgrade", self.plugin(2), "--confirm", name)
+        self.assertIn("erases its log", self.lockstep("member", "snapshot", kept.name, code=5))
+        self.assertIn("no log before it", self.lockstep("member", "snapshot", kept.name, "--confirm", name))
+        cluster.hand_over(kept)
+        for node in cluster.followers(kept):
+            node.kill()
+            shutil.rmtree(node.data)
+            node.start()
+            node.status_now()
+            cluster.change("replace", node.name)
+
+        self.wait_level()
+        self.assertEqual([host_of(node) for node in cluster.nodes], [kept.name] * 3)
+        self.assertEqual(cluster.leader().write(b"enter 1").code, 0)
 
 
 if __name__ == "__main__":

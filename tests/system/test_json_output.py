@@ -140,6 +140,7 @@ SUCCEEDING = """
     member list
     member promote n1
     member set-priority n1 1
+    member snapshot n1
     member move n1 --client {client} --peer {peer}
     machine new sample
     machine check {kv}

@@ -793,16 +793,28 @@ class Versions(BankCase):
         self.assertIn("version 3: its format is unknown", self.lockstep("machine", "upgrade", self.first, code=5))
 
     @full_length_only
-    def test_upgrade_shows_the_warnings_of_the_check(self):
+    def test_upgrade_asks_only_about_errors_of_the_check_that_are_new(self):
         self.start_bank(nodes=1)
-        source = pathlib.Path(self.directory, "clock.c")
-        source.write_text(f'#include "{BANK}"\n#include <time.h>\nlong now(void) {{ return time(NULL); }}\n')
-        code, _, errors = process.run(
-            self.command("machine", "upgrade", build(source, f"{self.directory}/clock.so")),
-            seconds=settings.timeout(60),
-        )
-        self.assertEqual(code, 0, errors)
+
+        def calling(name, expression):
+            source = pathlib.Path(self.directory, f"{name}.c")
+            includes = f'#include "{BANK}"\n#include <stdlib.h>\n#include <time.h>\n'
+            source.write_text(f"{includes}long {name}(void) {{ return {expression}; }}\n")
+            return build(source, f"{self.directory}/{name}.so")
+
+        timed = calling("timed", "time(NULL)")
+        errors = self.lockstep("machine", "upgrade", timed, code=5)
         self.assertIn("warning: the state machine uses a clock (time)", errors)
+        self.assertIn("errors (time) that the active version lacks", errors)
+        self.lockstep("machine", "upgrade", timed, "--confirm", self.json("machine", "versions")["cluster"])
+
+        self.assertIn(
+            "errors (rand) ", self.lockstep("machine", "upgrade", calling("worse", "time(0) + rand()"), code=5)
+        )
+        alike = calling("alike", "time(NULL) + 1")
+        self.lockstep("machine", "upgrade", alike)
+        self.lockstep("machine", "upgrade", self.first)
+        self.lockstep("machine", "upgrade", alike)  # a rollback
         for words in ([], ["--configured", self.second]):
             self.assertIn("either a file or --configured", self.lockstep("machine", "upgrade", *words, code=2))
 
@@ -906,7 +918,7 @@ class OtherComputers(BankCase):
         audited(
             f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":{self.second.stat().st_size},'
             '"dry_run":false,"of_shard":false,"force":false,"pause_ms_max":2000,'
-            '"stop_for_risks":true,"stop_for_drawbacks":true}'
+            '"stop_for_risks":true,"stop_for_drawbacks":true,"key_retention_s":0,"member":""}'
         )
         self.lockstep(
             "machine", "upgrade", self.first, *operator.flags(), prefix=leader.prefix, to=leader.client_endpoint

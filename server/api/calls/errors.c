@@ -86,6 +86,7 @@ static const char *error_text(struct api *api, int error, const char *what, char
             return "this node's addresses differ from those in its log, so it may be a copy; see `lockstep status`";
         if (node_options_of(api->node)->is_read_only && node_is_leading(api->node))
             return "this node is read-only; start it without read_only";
+        if (node_lacks_majority(api->node)) return NODE_NO_MAJORITY_TEXT;
         if (node_machine_refuses(api->node))
             return "this node's state machine has failed and has not recovered yet; try again, and check `lockstep "
                    "status` if this persists";

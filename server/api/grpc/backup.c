@@ -53,6 +53,7 @@ void backup_call_answered(struct call *call, int error, const struct backup_answ
 
     response.cluster_id = answer->cluster_id;
     response.index = answer->index;
+    response.base_min = answer->base_min;
     response.time_ns = answer->time_ns;
     response.total_bytes = answer->total_bytes;
     response.chunk_bytes = answer->chunk_bytes;

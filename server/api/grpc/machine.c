@@ -28,6 +28,7 @@ static const struct machine_action {
                                                                  NULL},
     [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_KEY_RETENTION] = {NODE_MACHINE_KEY_RETENTION, PERMISSION_OPERATE,
                                                                     true, NULL},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_SNAPSHOT] = {NODE_MACHINE_SNAPSHOT, PERMISSION_OPERATE, false, NULL},
 };
 
 /* End a call that lacks the permission for the action, and tell the operator how to get access. */
@@ -139,6 +140,7 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
                                            .is_of_shard = message->of_shard,
                                            .position = message->position,
                                            .key_retention_s = message->key_retention_s,
+                                           .member = message->member,
                                            .chunk = message->chunk.data,
                                            .chunk_bytes = message->chunk.len,
                                            .offset = message->offset,

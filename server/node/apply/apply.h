@@ -43,6 +43,11 @@ struct apply {
     bool delays_flushes;      /* flushes.c: no snapshot may begin until compaction has caught up */
     bool awaits_tables;       /* flushes.c: an SSTable is corrupt, and a member can replace the state (DK30) */
 
+    /* dispute.c sets these fields. */
+    bool rejects_calls;         /* D9: no majority can agree on a managed state */
+    bool has_disputed_snapshot; /* this replica has taken or copied a snapshot in a dispute that has not ended */
+    raft_index backup_base_min; /* a replay from an earlier snapshot may not lead to this replica's state */
+
     uint64_t stall_remembered_until_ns; /* flushes.c: until then, the reports tell of a write stall */
 
     /* The layers above set these fields. */
@@ -70,6 +75,7 @@ struct apply {
     struct node_lag *lag;
     struct node_machine *machine;
     struct node_machine_changes *machine_changes;
+    struct node_manual_snapshot *manual_snapshot;
     struct node_progress *progress;
     struct node_query_waits *query_waits;
     struct node_replays *replays;
@@ -83,8 +89,8 @@ struct apply {
 NODE_MODULE_TYPE(apply);
 extern const struct apply_module node_answers_module, node_children_module, node_delay_module, node_divergence_module,
     node_dry_run_module, node_flushes_module, node_install_module, node_lag_module, node_machine_module,
-    node_machine_changes_module, node_progress_module, node_replays_module, node_reports_module, node_snapshots_module,
-    node_verification_module, node_versions_module, node_watchdog_module;
+    node_machine_changes_module, node_manual_snapshot_module, node_progress_module, node_replays_module,
+    node_reports_module, node_snapshots_module, node_verification_module, node_versions_module, node_watchdog_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void apply_step(struct apply *apply);

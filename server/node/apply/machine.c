@@ -143,6 +143,21 @@ static void machine_advise_memory(struct apply *apply)
                        text_about_bytes(apply->options.memory_bytes).text);
     else
         problem_advise(&m->problem, "give the node's host or container more memory. No command is lost by waiting");
+    problem_advise(&m->problem, "if the state machine leaks, upgrade it");
+}
+
+/* An upgrade cannot replace a version that no longer starts, because that version has to hand its state over. */
+static void machine_advise_start(struct apply *apply)
+{
+    struct node_machine *m = apply->machine;
+    if (m->halt.fault.call != CALL_OPEN && m->halt.fault.call != CALL_RESTORE) return;
+
+    if (node_upgrade_begins_at(apply, m->halt.at))
+        problem_advise(&m->problem,
+                       "fix that cause; if all members are halted, roll back with `lockstep machine upgrade`");
+    else
+        problem_advise(&m->problem, "fix that cause; if all members are halted, " NODE_SUBSTITUTE_ADVICE,
+                       version_hex(&m->halt.version.id).text);
 }
 
 /* Halts the replica at `at`. The details of the fault are copied, because the child is about to be closed. */
@@ -164,6 +179,7 @@ static void machine_halt_at(struct apply *apply, const struct child *child, stru
     } else if (child->fault.call != CALL_APPLY) {
         m->problem = problem_fact("%s is halted at entry %" PRIu64 ", and tries again: %s", apply->identity.name,
                                   at.index, child->why);
+        machine_advise_start(apply);
     } else {
         m->problem = problem_fact("%s is halted at command %" PRIu64 ": %s", apply->identity.name, at.position,
                                   fault_text(m->halt.shown_fault).text);

@@ -8,8 +8,8 @@
  *
  * A difference does not show which side is wrong. Hashes are "confirmed" if a majority of the voters shares them, and a
  * replica that contradicts confirmed hashes is "outvoted"; divergence.c then stops it. A difference in state without a
- * majority is a "dispute", which stops no replica. A replica "abstains" if its state is not an independent opinion, for
- * example because it was copied from a party to the dispute.
+ * majority is a "dispute", which stops no replica, although dispute.c may reject calls. A replica "abstains" if its
+ * state is not an independent opinion, for example because it was copied from a party to the dispute.
  *
  *   - Hashes can be compared only at the same index. Replicas at rest have the same newest index. Busy replicas share
  *     their checkpoints, so a report also carries the last few of those.
@@ -338,6 +338,17 @@ static const struct runner_hashes *report_common(const struct report *a, const s
     return newest;
 }
 
+bool node_reports_states_differ(const struct report *a, const struct report *b)
+{
+    const struct runner_hashes *common = report_common(a, b);
+    return common != NULL && report_hashes_differ(common, report_common(b, a), SCOPE_STATE);
+}
+
+bool node_reports_confirm_state(const struct apply *apply)
+{
+    return apply->reports->confirmed[SCOPE_STATE] != 0;
+}
+
 /* The oldest hashes of `a` that differ from those of `b` at the same index; NULL = there are none. */
 static const struct runner_hashes *report_first_difference(const struct report *a, const struct report *b,
                                                            enum scope scope)
@@ -503,7 +514,7 @@ static void reports_alarm(struct apply *apply, struct difference *ret)
     static const struct {
         const char *result, *advice;
     } texts[] = {
-        [MAJORITY_NOWHERE] = {"no majority agrees", "check that the state machine and its hash() are deterministic"},
+        [MAJORITY_NOWHERE] = {"no majority agrees", NULL},
         [MAJORITY_HERE] = {"a majority agrees with this node", "check that the state machine is deterministic"},
         [MAJORITY_ELSEWHERE] = {"this node is in the minority", NULL},
     };
@@ -706,6 +717,7 @@ static uint32_t report_flags(const struct apply *apply)
     if (apply->reports->has_copied_replies) flags |= REPORT_REPLIES_COPIED;
     if (node_state_differs(apply)) flags |= REPORT_DIVERGED;
     if (report_snapshot_is_disputed(apply)) flags |= REPORT_SNAPSHOT_DISPUTED;
+    if (apply->rejects_calls && apply->disputed_ns != 0) flags |= REPORT_NO_MAJORITY;
 
     return flags;
 }
@@ -797,10 +809,11 @@ static void reports_status(const struct apply *apply, struct node_status *ret)
         /* D2: a replica stops only when a report has told it of the majority. */
         const struct report *report = node_report_of(apply, r->peers[peer].from);
         const bool answers = report != NULL && (report->flags & REPORT_HEALTHY) != 0;
-        const struct problem_text text =
+        struct problem_text text =
             problem_fact("%s's state or replies differ at log entry %" PRIu64 ": a majority agrees with this node%s",
                          apply->options.members[peer].name, r->peers[peer].ours.index,
                          answers ? ", but that replica has not heard the majority, and still answers" : "");
+        if (answers) problem_advise(&text, "stop that node until the network from the other members to it works");
         node_warn_about(ret, peer, answers ? PROBLEM_STATES_DISAGREE : PROBLEM_STATE_DIVERGED, &text);
     }
 

@@ -23,6 +23,7 @@ enum report_flag {
     REPORT_LED_SLOWLY = 512,   /* the member has recently handed leadership to a faster voter */
     REPORT_HAS_STALLED = 1024, /* commands have waited in a write stall within the last minutes */
 
+    REPORT_NO_MAJORITY = 1 << 18,       /* the member is in a dispute that no majority can decide (D9) */
     REPORT_DIVERGED = 1 << 19,          /* node_state_differs() (D8) */
     REPORT_REPLIES_COPIED = 1 << 20,    /* the reply hash came with a snapshot, so it counts for no majority (D7) */
     REPORT_SNAPSHOT_DISPUTED = 1 << 21, /* the newest snapshot may hold a state that another member contradicts (D7) */
@@ -76,6 +77,10 @@ bool node_report_make(struct apply *apply, const struct snapshot_report *snapsho
 bool node_reports_judge(struct apply *apply, struct difference *ret);
 /* Whether this node leads and should append an ENTRY_REPLY_RESET. Returns true only once for each such entry. */
 bool node_reports_plan_reply_reset(struct apply *apply);
+/* Whether two reports have different state hashes at the newest entry that both cover. */
+bool node_reports_states_differ(const struct report *a, const struct report *b);
+/* Whether a majority of the voters shares a state hash of this node's newest report. */
+bool node_reports_confirm_state(const struct apply *apply);
 /* Whether another member's replica contradicts a majority (D2). That member may not know it yet. */
 bool node_member_is_outvoted(const struct apply *apply, raft_member id);
 /* Whether this node's build is new, and it has heard of a member with which it can be compared (U14). */
@@ -104,6 +109,14 @@ bool node_reports_majority(const struct apply *apply, bool (*holds)(const void *
 bool node_member_has_passed(const struct apply *apply, raft_member id, struct log_point point);
 /* Such a member; 0 = none. Repeated calls name such members in turn. */
 raft_member node_member_past(struct apply *apply, struct log_point point);
+
+/* --- dispute.c: rejects calls while no majority can agree on a managed state (D9). */
+/* Call after each report of this node has been judged. */
+void node_dispute_check(struct apply *apply);
+/* Whether this node's log begins at a disputed snapshot, as it does once an operator has chosen this node's state. */
+bool node_dispute_is_decided_here(const struct apply *apply);
+/* Whether calls are rejected, and a new member could replay an earlier version from this node's log. */
+bool node_dispute_would_be_replayed(const struct apply *apply);
 
 /* --- divergence.c: stops a replica whose hashes differ from those of a majority, and keeps the evidence (D2).
  * Thread: loop, except the functions for the evidence. */

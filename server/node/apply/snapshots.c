@@ -95,6 +95,7 @@ struct node_snapshots {
     _Atomic bool hurries;                 /* the thread "snapshots" does not rest */
     _Atomic uint64_t cache_bytes;         /* how much of the SSTables that thread reads ahead */
     _Atomic uint64_t rejected_generation; /* see node_flush_rejected() */
+    uint64_t begun;                       /* see node_snapshots_begun() */
     uint64_t began_ns, cost_ns;           /* when the last snapshot began; the estimated time to write and verify one */
     uint64_t idle_since_ns, idle_apply_ns; /* when the machine has last worked, and its apply_ns then */
     bool abort_due;                        /* an ABORT record is waiting for space in the mailbox */
@@ -126,6 +127,11 @@ void node_snapshot_configuration(const struct apply *apply, const struct runner_
 }
 
 /* --- taking: loop ------------------------------------------------------------------------------------------------- */
+
+uint64_t node_snapshots_begun(const struct apply *apply)
+{
+    return apply->snapshots->begun;
+}
 
 bool node_snapshots_busy(const struct apply *apply)
 {
@@ -208,6 +214,7 @@ bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, 
     if (step != TAKING_NONE) return step == TAKING_WRITTEN;
 
     s->step = TAKING_WRITING;
+    s->begun++;
     s->began_ns = apply->now_ns - begin->spool_ns;
     logged_read_ring(apply, begin->base.index, &s->logged);
     if (begin->flushes || begin->purpose == STATE_FOR_EVIDENCE)

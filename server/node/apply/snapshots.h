@@ -23,6 +23,8 @@ void node_snapshot_request(struct apply *apply);
 /* Tell the machine whether it may take a snapshot. Returns true if this leader should append a marker.
  * kept_bytes  backups need this many more bytes of the log */
 bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes);
+/* How many snapshots this process has begun to store. */
+uint64_t node_snapshots_begun(const struct apply *apply);
 /* Whether a snapshot is being written, or is not in force yet. */
 bool node_snapshots_busy(const struct apply *apply);
 
@@ -54,6 +56,11 @@ void node_snapshot_configuration(const struct apply *apply, const struct runner_
                                  struct configuration *ret);
 bool node_base_same(const struct entry_base *a, const struct entry_base *b);
 uint64_t node_snapshots_work(struct apply *apply); /* thread: snapshots; returns the same as node_work() */
+
+/* --- manual_snapshot.c: a snapshot at an operator's request. */
+/* Advance a NODE_MACHINE_SNAPSHOT, as node_machine_request() does. */
+void node_manual_snapshot_request(struct apply *apply, const struct node_machine_request *request,
+                                  struct node_machine_result *ret);
 
 /* --- verification.c: a snapshot that this node has written comes into force only when it is known to be good (N5). */
 enum verification_state { SNAPSHOT_REJECTED, SNAPSHOT_WRITTEN, SNAPSHOT_VERIFYING, SNAPSHOT_VERIFIED };

@@ -197,7 +197,8 @@ const struct problem_kind problem_kinds[] = {
             .effects = PROBLEM_STOPS_LOG,
             .cell = "snapshot fails",
             .sentence = "NODE cannot install the leader's snapshot.",
-            .advice = "See the log of NODE for the reason.",
+            .advice =
+                "Give NODE the memory or the plugin that it lacks, or upgrade to a version that reads its snapshots.",
             .meaning = "The node needs the leader's snapshot to catch up, but its state machine does not start from "
                        "that snapshot.",
             .by_itself = "The node tries again.",
@@ -217,7 +218,8 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "Leadership moves to a member that has applied more. After runner.call_timeout (30 s), the "
                          "node kills the state machine's process and restarts it. A command gets more time while it "
                          "reads from the disk or changes keys, up to the size of the state.",
-            .to_do = "Look for an infinite loop in the state machine. If the call is meant to take that long, raise "
+            .to_do = "Look for an infinite loop in the state machine, and upgrade to a fixed version. If the call is "
+                     "meant to take that long, raise "
                      "runner.call_timeout.",
         },
     [PROBLEM_MACHINE_HALTED] =
@@ -233,8 +235,10 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "The node tries again, and asks for a state transfer from a member that has passed the "
                          "command. If no member can apply the command, the leader skips it, unless the configuration "
                          "forbids that or a client may have seen a result.",
-            .to_do = "Run `lockstep machine upgrade` with a fixed version, or `lockstep machine skip` with the "
-                     "position that `lockstep status` shows.",
+            .to_do =
+                "Run `lockstep machine upgrade` with a fixed version, or `lockstep machine skip` with the "
+                "position that `lockstep status` shows. If the active version no longer starts on any member, restart "
+                "the nodes with a fixed build and --substitute-for.",
         },
     [PROBLEM_MACHINE_DEGRADED] =
         {
@@ -325,13 +329,21 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_BAD,
             .cell = "states disagree",
             .sentence = "The states of the members differ, and no majority agrees.",
-            .advice = "Check that the state machine and its hash() are deterministic.",
+            .advice = "Start any missing voters, and deploy a deterministic version first. Then keep the state of one "
+                      "member, and replace the others, whose replies may have been wrong.",
+            .command = "lockstep explain states_disagree",
             .meaning = "After the same commands, members have different states, and no majority of the voters shares "
-                       "one hash, or the member that differs hears nobody who knows that majority. Clients may get "
-                       "different answers from different nodes.",
-            .by_itself = "All members continue, because none can tell which state is right.",
-            .to_do = "Start the missing voters, so that a majority can form. Make the state machine and its hash() "
-                     "deterministic. If the states still differ, replace the members whose state is wrong.",
+                       "one hash, or the member that differs hears nobody who knows that majority. Clients may have "
+                       "received different answers from different nodes.",
+            .by_itself = "No member can tell which state is right. A managed state machine rejects all calls except "
+                         "local queries, once no majority could agree even with the absent voters. A plain one keeps "
+                         "serving, because only its hash() may be wrong.",
+            .to_do =
+                "Start the missing voters, so that a majority can form. If none does, first deploy a deterministic "
+                "version with `lockstep machine upgrade`. If the states still differ, compare them with `lockstep "
+                "query --consistency local`, and choose the member to keep. Run `lockstep member snapshot NAME` "
+                "and `lockstep leader transfer NAME`. Then restart each other member with an empty directory and "
+                "run `lockstep member replace`, one at a time. The replies of those members may have been wrong.",
         },
     [PROBLEM_REPLIES_DISAGREE] =
         {

@@ -361,7 +361,7 @@ unsigned node_cluster_leader(const struct health *health)
 
 bool node_cluster_leader_refuses(const struct health *health, const struct node_status *status)
 {
-    if (node_disk_refuses(&health->replication)) return true;
+    if (node_disk_refuses(&health->replication) || health->rejects_calls) return true;
     if (cluster_health_state(health, health->options.self)->effects & PROBLEM_STOPS_MACHINE) return true;
 
     uint32_t unable = 0, silent = 0;
@@ -399,6 +399,9 @@ void node_dispute_hand_over(struct health *health)
 {
     const uint64_t disputed_ns = health->apply.disputed_ns;
     if (disputed_ns == 0 || !raft_is_leader(health->raft)) return;
+
+    /* The operator is stopping the other members, and their replacements must get this node's state (D9). */
+    if (node_dispute_is_decided_here(&health->apply)) return;
 
     /* The deciding report may still be on its way, and members notice a silent voter at different times. */
     const uint64_t due_ns = MAX(disputed_ns + 2 * node_silence_ns(health), health->cluster_health->hand_over_ns);

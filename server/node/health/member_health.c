@@ -289,6 +289,7 @@ const char *node_health_own_trouble(struct health *health, const struct node_sta
         return advice != NULL ? advice : "no leader is known";
     }
 
+    if (health->rejects_calls) return NODE_NO_MAJORITY_TEXT;
     if (!status->runner.started) return "the state machine is starting";
     if (health_catches_up(health, status)) return "catching up";
 
@@ -314,7 +315,7 @@ const char *node_health_not_ready(struct health *health, const struct node_statu
 
 bool node_health_serves_only_queries(const struct health *health, const struct node_status *status)
 {
-    if (health->failed != 0 || health->stopping || health->leader == 0) return false;
+    if (health->failed != 0 || health->stopping || health->leader == 0 || health->rejects_calls) return false;
     if (!status->runner.started || health_catches_up(health, status)) return false;
 
     /* A query writes nothing, so a full disk is the only problem of its own that this node may have. */

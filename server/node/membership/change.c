@@ -858,6 +858,14 @@ static void begin_replace(struct membership *membership)
         return;
     }
 
+    if (node_dispute_would_be_replayed(&membership->apply)) {
+        change_end(membership, LOCKSTEP_EINVAL,
+                   "the states differ, and %s would replay the log of %s into yet another state; first run `lockstep "
+                   "member snapshot` and `lockstep leader transfer` for the member whose state you keep",
+                   c->request.name, membership->identity.name);
+        return;
+    }
+
     c->old_id = old->id;
     if (!c->request.sets_priority) c->request.priority = old->priority;
     if (c->request.client[0] == 0) memcpy(c->request.client, old->client, sizeof c->request.client);

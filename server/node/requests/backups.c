@@ -357,6 +357,7 @@ static bool backup_begin(struct requests *requests, struct backup_job *job)
         struct storage_status status;
         storage_status_read(requests->storage, &status);
         job->answer.total_bytes = status.snapshot_bytes + status.tables.state_bytes;
+        job->answer.base_min = requests->backup_base_min;
         return false;
     }
 

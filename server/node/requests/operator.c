@@ -9,6 +9,7 @@
 #include "server/node/apply/children.h"
 #include "server/node/apply/machine.h"
 #include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
 #include "server/node/apply/versions.h"
 #include "server/node/requests/requests.h"
 
@@ -190,6 +191,8 @@ void requests_machine_request(struct requests *requests, const struct node_machi
         request_skip(requests, request, ret);
     else if (request->ticket == 0)
         request_end(ret, LOCKSTEP_EINVAL, "the ticket is 0; choose a random number");
+    else if (request->action == NODE_MACHINE_SNAPSHOT)
+        node_manual_snapshot_request(&requests->apply, request, ret);
     else
         node_upgrade_request(requests, *request, ret);
 }

@@ -339,6 +339,9 @@ static int query_take(struct requests *requests, const struct node_query *query,
     if (checks_cluster && query->cluster_id != replication_cluster_id(&requests->replication))
         return LOCKSTEP_ENOTFOUND;
 
+    /* D9: only a local query makes no promise that another replica would give the same answer. */
+    if (requests->rejects_calls && query->consistency != NODE_LOCAL) return LOCKSTEP_EUNAVAILABLE;
+
     uint64_t now_ns = node_clock_ns(requests);
     unsigned queue;
     raft_index index;

@@ -80,7 +80,7 @@ class Program(unittest.TestCase):
 
     def test_help_of_a_noun_lists_its_commands(self):
         for noun, verbs in (
-            ("member", ("list", "add", "promote", "remove", "replace", "move", "set-priority")),
+            ("member", ("list", "add", "promote", "remove", "replace", "move", "set-priority", "snapshot")),
             ("backup", ("create", "follow", "verify", "restore")),
             (
                 "machine",

@@ -52,6 +52,7 @@ foreach layer, names : {
   'replication': ['catch_up', 'disk', 'fetch', 'leases', 'limits', 'provisional_peers', 'transfer', 'wakeups'],
   'apply': [
     'backfills',
+    'dispute',
     'events',
     'faults',
     'flushes',
@@ -84,6 +85,7 @@ foreach layer, names : {
   endforeach
 endforeach
 slow_node_tests = [
+  'apply_dispute',
   'apply_faults',
   'apply_flushes',
   'apply_progress',

@@ -172,6 +172,12 @@ bool node_machine_has_caught_up(const struct node *node)
     return node->status.runner.started;
 }
 
+bool node_lacks_majority(const struct node *node)
+{
+    (void)node;
+    return false;
+}
+
 bool node_machine_refuses(const struct node *node)
 {
     return node->status.machine_halted;

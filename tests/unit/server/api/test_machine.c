@@ -29,7 +29,7 @@ TEST(only_a_whole_request_about_the_machine_reaches_the_node)
     } cases[] = {
         {0, 32, 0, GRPC_INVALID_ARGUMENT},
         {2, 32, 0, GRPC_INVALID_ARGUMENT}, /* reserved */
-        {8, 32, 0, GRPC_INVALID_ARGUMENT},
+        {9, 32, 0, GRPC_INVALID_ARGUMENT},
         {-1, 32, 0, GRPC_INVALID_ARGUMENT},
         {NODE_MACHINE_STORE, 31, 0, GRPC_INVALID_ARGUMENT},
         {NODE_MACHINE_UPGRADE, 32, LOCKSTEP_ENOTFOUND, GRPC_OK},

@@ -2,9 +2,11 @@
 /* A simulated cluster meets every problem of the table, shows it, and gets rid of it. */
 #include "proto/api/shard_map.h"
 #include "server/node/layers.h"
+#include "tests/unit/server/node/disputes.h"
 #include "tests/unit/server/node/overviews.h"
 
-/* Each function brings a problem about, or with `on` = false does what the advice says. */
+/* Each function brings a problem about, or with `on` = false does what the advice says. A fault of the state
+ * machine belongs to a version, so that only an operator's means can end it. */
 
 static void restart(unsigned i)
 {
@@ -132,8 +134,11 @@ static void leader_far_ahead(bool on)
 
 static void cannot_restore(bool on)
 {
-    cluster_machine_fault(cluster, follower, on ? (struct cluster_fault){.call = CALL_RESTORE} : no_fault);
-    if (!on) return;
+    if (!on) {
+        expect_done(upgrade(CLUSTER_V2));
+        return;
+    }
+    cluster_machine_fault(cluster, follower, (struct cluster_fault){.call = CALL_RESTORE, .version = CLUSTER_V1});
     cluster_kill(cluster, follower);
     fill_log();
     start_node(follower);
@@ -152,9 +157,55 @@ static void far_behind(bool on)
 
 static void machine_loops(bool on)
 {
-    cluster_machine_fault(cluster, follower,
-                          on ? (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS} : no_fault);
+    if (!on) {
+        cluster_run(cluster, MINUTE); /* two call timeouts, and then a state transfer */
+        return;
+    }
+    cluster_machine_fault(cluster, follower, (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
     propose_to(CLUSTER_FAULTY);
+}
+
+static void command_fails_until_upgrade(bool on, struct cluster_fault fault)
+{
+    if (!on) {
+        expect_done(upgrade(CLUSTER_V2));
+        return;
+    }
+    fault.version = CLUSTER_V1;
+    fault_everywhere(fault);
+    propose_to(CLUSTER_FAULTY);
+}
+
+static void version_crashes(bool on)
+{
+    command_fails_until_upgrade(on, apply_crashes);
+}
+
+static void version_leaks(bool on)
+{
+    command_fails_until_upgrade(on, (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_NO_MEMORY});
+}
+
+/* The snapshots have passed their verification, but no later process can read them. */
+static void version_cannot_start(bool on)
+{
+    if (on) {
+        fill_log();
+        fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .version = CLUSTER_V1});
+        power_cut_everywhere();
+        return;
+    }
+    for (unsigned i = 0; i < node_count; i++) restart_with(i, CLUSTER_V1_MENDED, true);
+}
+
+static void new_version_cannot_start(bool on)
+{
+    if (!on) {
+        expect_done(upgrade(CLUSTER_V1));
+        return;
+    }
+    fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .version = CLUSTER_V2, .spares_dry_runs = true});
+    (void)upgrade(CLUSTER_V2);
 }
 
 static void command_crashes(bool on)
@@ -166,6 +217,7 @@ static void command_crashes(bool on)
         expect_done(skip(2, true));
 }
 
+/* The fault stands for the limit of a container, which the operator raises. */
 static void memory_full(bool on)
 {
     fault_everywhere(on ? (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_NO_MEMORY} : no_fault);
@@ -221,7 +273,7 @@ static void killed_thrice(bool on)
 
 static void hash_crashes(bool on)
 {
-    cluster_machine_fault(cluster, follower, on ? (struct cluster_fault){.call = CALL_HASH} : no_fault);
+    cluster_machine_fault(cluster, follower, (struct cluster_fault){.call = CALL_HASH, .version = CLUSTER_V1});
     if (!on) expect_done(upgrade(CLUSTER_V2));
     trickle(3);
 }
@@ -255,8 +307,19 @@ static void one_reply_differs(bool on)
 
 static void all_differ(bool on)
 {
-    for (unsigned i = 0; i < node_count; i++) cluster_machine_skew(cluster, i, on ? i : 0);
-    trickle(1);
+    if (on)
+        make_all_differ();
+    else
+        keep_state_of(follower);
+}
+
+static void all_differ_in_managed_state(bool on)
+{
+    if (on) {
+        finish();
+        begin_with((struct cluster_options){.trusts_hash = true});
+    }
+    all_differ(on);
 }
 
 static void moved(bool on)
@@ -722,6 +785,10 @@ static const struct {
     {PROBLEM_SNAPSHOT_INSTALL_FAILED, cannot_restore, LEVEL_WARN, 0, "nF cannot take the leader's snapshot"},
     {PROBLEM_MACHINE_STALLED, machine_loops, LEVEL_WARN, 1, "does not return from apply() at command 2.|nF still"},
     {PROBLEM_MACHINE_HALTED, command_crashes, LEVEL_BAD, 0, "|lockstep machine skip 2"},
+    {PROBLEM_MACHINE_HALTED, version_crashes, LEVEL_BAD, 0, "or upgrade to a fixed state machine"},
+    {PROBLEM_MACHINE_HALTED, version_cannot_start, LEVEL_BAD, 0, "a fixed build and --substitute-for "},
+    {PROBLEM_MACHINE_HALTED, new_version_cannot_start, LEVEL_BAD, 0, "roll back"},
+    {PROBLEM_OUT_OF_MEMORY, version_leaks, LEVEL_BAD, 0, "leaks, upgrade it"},
     {PROBLEM_OUT_OF_MEMORY, killed_thrice, LEVEL_WARN, 1, "nF was killed three times"},
     {PROBLEM_MACHINE_DEGRADED, hash_crashes, LEVEL_WARN, 1, "nF: the state machine has failed twice in hash()"},
     {PROBLEM_MEMORY_LOW, little_memory, LEVEL_WARN, 1, "the state machine uses 930 MiB, and runner.memory is 1"},
@@ -731,7 +798,8 @@ static const struct {
     {PROBLEM_STATE_DIVERGED, one_differs_twice, LEVEL_WARN, 1, "so it stays stopped.|Upgrade"},
     {PROBLEM_REPLIES_DISAGREE, one_reply_differs, LEVEL_WARN, 1, " to 2 differ from those of other members"},
     {PROBLEM_REPLAY_DIFFERS, replay_changes_until_upgrade, LEVEL_WARN, 1, "and upgrade to that version"},
-    {PROBLEM_STATES_DISAGREE, all_differ, LEVEL_WARN, 1, "no majority agrees.|Check that"},
+    {PROBLEM_STATES_DISAGREE, all_differ, LEVEL_WARN, 1, "no majority agrees.|Start any missing voters, and deploy"},
+    {PROBLEM_STATES_DISAGREE, all_differ_in_managed_state, LEVEL_BAD, 0, "wrong.|lockstep explain states_disagree"},
     {PROBLEM_MAY_BE_COPY, all_moved, LEVEL_BAD, 0, "Otherwise tell the cluster.|lockstep member move nO --client "},
     {PROBLEM_ADDRESS_DIFFERS, moved, LEVEL_WARN, 1, "|lockstep member move nF --client nF:1 --peer "},
     {PROBLEM_SETTINGS_CHANGING, moved_with_old_files, LEVEL_OK, 1, "the file says that nF has peer address"},
@@ -817,11 +885,13 @@ TEST_LOOP(every_problem_has_a_case_and_one_explanation, 0, PROBLEM_CODES)
     ck_assert_uint_eq(explanations, 1);
 }
 
-/* Whether the cause is the binary, a setting that is read at startup, or that a node has yet to join or stop. */
+/* Whether the cause is the binary, a setting that is read at startup, that a node has yet to join or stop, or a state
+ * that has to be replaced. */
 static bool cause_needs_restart(void (*set)(bool on))
 {
     return set == started_alone || set == emptied || set == moved_with_old_files || set == build_differs ||
-           set == all_moved || set == next_level || set == wants_to_stop || set == started_read_only;
+           set == all_moved || set == next_level || set == wants_to_stop || set == started_read_only ||
+           set == version_cannot_start || set == all_differ || set == all_differ_in_managed_state;
 }
 
 static uint64_t count_starts(void)
