@@ -70,6 +70,7 @@ lib_statemachine = static_library(
   'runner/query_queue.c',
   'runner/reader_process.c',
   'runner/readers.c',
+  'runner/rehearsal.c',
   'runner/row_counts.c',
   'runner/runner.c',
   'runner/service_table.c',

@@ -85,6 +85,8 @@ static struct work *work_of(struct api *api, uint64_t tag)
 static void on_proposed(void *api, uint64_t tag, const struct reply *outcome)
 {
     const struct work *work = work_of(api, tag);
+    if (outcome->error == LOCKSTEP_ESKIPPED && !outcome->is_repeated) rehearsal_note_crash(api, work);
+
     if (work->kind == WORK_BATCH) {
         stream_answered(api, (uint32_t)tag, outcome);
         return;
@@ -101,6 +103,11 @@ static void on_proposed(void *api, uint64_t tag, const struct reply *outcome)
 
 static void on_queried(void *api, uint64_t tag, const struct reply *answer)
 {
+    if (work_of(api, tag)->is_rehearsal) {
+        rehearsal_answered(api, (uint32_t)tag, answer);
+        return;
+    }
+
     struct call *call = work_conclude(api, tag);
     if (call != NULL) call->method->queried(call, answer);
 }
@@ -108,7 +115,9 @@ static void on_queried(void *api, uint64_t tag, const struct reply *answer)
 static void on_query_chunk(void *api, uint64_t tag, const struct reply *answer)
 {
     const struct work *work = work_of(api, tag);
-    if (work->call != NULL && work->call->method == &method_service_call) service_call_chunk_came(work->call, answer);
+    if (work->call == NULL || work->is_rehearsal) return;
+
+    if (work->call->method == &method_service_call) service_call_chunk_came(work->call, answer);
 }
 
 static void on_transferred(void *api, uint64_t tag, int error)

@@ -31,6 +31,7 @@ lib_api = static_library(
   'calls/keys.c',
   'calls/method_counts.c',
   'calls/permissions.c',
+  'calls/rehearsals.c',
   'calls/retry.c',
   'calls/turns.c',
   'calls/work.c',

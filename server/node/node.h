@@ -331,6 +331,10 @@ struct node_query {
     uint64_t timeout_ns;       /* from now; 0 = 10 s for min_index, and no limit on the wait for its turn */
     const uint8_t *query;
     uint32_t query_bytes;
+    /* The query is a command with this session and seq, which a forked copy of the state machine applies (H16). The
+     * answer is empty, or EMACHINE if the copy has crashed or hung. Where no such copy is possible, it succeeds. */
+    bool is_rehearsal;
+    uint64_t session, seq;
     uint32_t *ret_place; /* NULL, or set when the query is accepted: the place for node_query_cancel() */
 };
 

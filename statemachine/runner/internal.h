@@ -9,6 +9,7 @@
  *   profile.c         counts and times calls by method
  *   queries.c         runs queries, and publishes their answers
  *   readers.c         defers long queries, and passes on the answers of their readers
+ *   rehearsal.c       tries a command in a reader
  *   row_counts.c      counts the rows of a managed state in a dry run
  *   snapshot.c        freezes, writes and restores the state
  *   tables.c          takes manifests, stalls writes, reports unreadable SSTables */
@@ -156,7 +157,7 @@ struct runner_profile {
 };
 
 /* Each use has its own readers, so that an export never makes a long query wait. */
-enum reader_use { READER_FOR_QUERY, READER_FOR_EXPORT, READER_USES };
+enum reader_use { READER_FOR_QUERY, READER_FOR_EXPORT, READER_FOR_REHEARSAL, READER_USES };
 
 struct runner_readers {
     /* The current query, or else the last one. */
@@ -324,6 +325,10 @@ void machine_progress(void *context);
 /* The state machine's hash; zero if hash() is not called. */
 struct lockstep_hash runner_state_hash(struct runner *runner);
 
+/* Apply one run with at most one call of apply(), and publish the progress to the node. The top of runner.c lists the
+ * conditions that end a run. */
+void runner_apply_run(struct runner *runner);
+
 /* queries.c; for the state machine thread */
 /* Answer queries until the count or time limit is reached, a query is interrupted, or a response needs another chunk.
  * true = work may remain. */
@@ -357,9 +362,23 @@ void runner_readers_end_fragile(struct runner *runner);
  * now: an empty chunk, or an error. */
 struct reply runner_readers_defer(struct runner *runner);
 
+/* Queue the current query, which is a rehearsal, for a reader. Returns the answer for now, as above. Where no rehearsal
+ * is possible, that answer is a success. */
+struct reply runner_readers_queue_rehearsal(struct runner *runner);
+
 /* Pass on the output of readers, and start one if may_start. true = there is more to do immediately. */
 bool runner_readers_step(struct runner *runner, bool may_start);
 void runner_readers_close(struct runner *runner);
+
+/* rehearsal.c; for the state machine thread */
+/* Whether a command would have no effect outside its reader. channel_count: as for reader_ops.is_isolated(). */
+bool runner_may_rehearse(const struct runner *runner, unsigned channel_count);
+
+/* Put the command of this RECORD_QUERY into the new channel of a reader. */
+void runner_rehearsal_prepare(const struct runner *runner, struct mailbox_record record, struct channel *reader);
+
+/* In that reader: apply the command, and answer unless the state machine has failed. */
+void runner_rehearse(struct runner *runner);
 
 /* calls.c; for the state machine thread */
 /* Check the state machine's service, and show it to the node. A failure stops the runner. */

@@ -140,6 +140,11 @@ static void query_execute(struct runner *runner, const struct query_record *quer
         return;
     }
 
+    if (query->is_rehearsal) {
+        *ret = runner_readers_queue_rehearsal(runner);
+        return;
+    }
+
     runner_in_query = runner;
     if ((query->kind == KIND_LIST_ROWS || readers->fragile_method != 0) && runner_readers_take_query(runner))
         readers->is_interrupted = true;

@@ -13,6 +13,7 @@
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/param.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
@@ -176,6 +177,46 @@ static void reader_process_on_resume(void *context)
     readers->queried_ns = clock_read_ns(CLOCK_BOOTTIME);
 }
 
+/* How many lines of a file match; -1 = it cannot be read. */
+static long process_file_count_lines(const char *path, bool (*matches)(const char *line))
+{
+    FILE *file = fopen(path, "re");
+    if (file == NULL) return -1;
+
+    long count = 0;
+    char *line = NULL;
+    size_t capacity = 0;
+    while (getline(&line, &capacity, file) > 0) count += matches(line);
+    if (!feof(file)) count = -1;
+
+    free(line);
+    (void)fclose(file);
+    return count;
+}
+
+/* For /proc/self/status. */
+static bool process_line_shows_own_threads(const char *line)
+{
+    static const char label[] = "Threads:";
+    return strncmp(line, label, strlen(label)) == 0 && strtol(line + strlen(label), NULL, 10) <= RUNNER_THREADS;
+}
+
+/* For /proc/self/maps. No reader inherits the node's channel. */
+static bool process_line_is_shared_memory(const char *line)
+{
+    const bool is_shared = strstr(line, " rw-s ") != NULL || strstr(line, " rwxs ") != NULL;
+    return is_shared && strstr(line, "lockstep-channel") == NULL;
+}
+
+/* A fork lacks the plugin's other threads, for which a command might wait. And what it writes into the plugin's shared
+ * mappings would change the real state. */
+static bool reader_process_is_isolated(void *context, unsigned channel_count)
+{
+    (void)context;
+    return process_file_count_lines("/proc/self/status", process_line_shows_own_threads) == 1 &&
+           process_file_count_lines("/proc/self/maps", process_line_is_shared_memory) == channel_count;
+}
+
 uint64_t reader_processes_poll_ns(const struct reader_processes *readers)
 {
     const uint64_t age_ns = clock_read_ns(CLOCK_BOOTTIME) - readers->queried_ns;
@@ -196,7 +237,7 @@ void reader_processes_open(struct reader_processes *readers, uint64_t timeout_ns
 {
     *readers = (struct reader_processes){
         .ops = {readers, reader_process_should_defer, reader_process_start, reader_process_has_ended,
-                reader_process_on_resume, reader_process_abandon},
+                reader_process_on_resume, reader_process_abandon, reader_process_is_isolated},
         .timeout_ns = timeout_ns,
         .slice_ns = READER_SLICE_NS_MIN,
         .oom_score_fd = open("/proc/self/oom_score_adj", O_RDWR | O_CLOEXEC),

@@ -11,6 +11,8 @@
  * A query of a "fragile" method has crashed after an interruption, so the method gets no further one. Its query starts
  * in a reader if the previous one was long, and otherwise runs to its end on the state machine thread.
  *
+ * A rehearsal (rehearsal.c) always starts in a reader, of which nothing but the answer is passed on.
+ *
  * The pages of an export must show one state. So they carry a "pin", and all go to the reader that was started for the
  * first page. Between two pages that reader is IDLE. A page whose reader is gone runs like any other query, and the
  * client notices the different index.
@@ -179,6 +181,26 @@ void runner_readers_end_fragile(struct runner *runner)
         readers->was_short[readers->fragile_method] = !readers->is_long;
 }
 
+/* Have the current query wait for a reader, and return the answer for now. */
+static struct reply readers_queue(struct runner *runner, enum reader_use use)
+{
+    struct runner_readers *readers = &runner->readers;
+    if (!query_queue_add(&readers->waiting[use], readers->record, runner_clock_ns(runner)))
+        return (struct reply){.error = LOCKSTEP_EFULL};
+
+    readers->count++;
+    return (struct reply){.is_partial = true};
+}
+
+struct reply runner_readers_queue_rehearsal(struct runner *runner)
+{
+    unsigned channel_count = 0;
+    for (const struct deferred_query *query = runner->readers.queries; query != NULL; query = query->next)
+        channel_count += query->channel.board != NULL;
+
+    return runner_may_rehearse(runner, channel_count) ? readers_queue(runner, READER_FOR_REHEARSAL) : (struct reply){0};
+}
+
 struct reply runner_readers_defer(struct runner *runner)
 {
     struct runner_readers *readers = &runner->readers;
@@ -189,12 +211,8 @@ struct reply runner_readers_defer(struct runner *runner)
     struct deferred_query *pinned = pin_find(runner, pin_read_request(runner, readers->record).pin);
     if (pinned != NULL) return pin_resume(runner, pinned, readers->record);
 
-    const enum reader_use use = pin_of_first_page(runner, readers->record) != 0 ? READER_FOR_EXPORT : READER_FOR_QUERY;
-    if (!query_queue_add(&readers->waiting[use], readers->record, runner_clock_ns(runner)))
-        return (struct reply){.error = LOCKSTEP_EFULL};
-
-    readers->count++;
-    return (struct reply){.is_partial = true};
+    const bool is_export = pin_of_first_page(runner, readers->record) != 0;
+    return readers_queue(runner, is_export ? READER_FOR_EXPORT : READER_FOR_QUERY);
 }
 
 /* --- in a reader --- */
@@ -235,7 +253,10 @@ void runner_reader_enter(struct runner *runner)
 
 void runner_reader_answer(struct runner *runner)
 {
-    while (runner_answer_queries(runner)) continue;
+    if (runner->readers.starting->use == READER_FOR_REHEARSAL)
+        runner_rehearse(runner);
+    else
+        while (runner_answer_queries(runner)) continue;
 }
 
 bool runner_reader_await_query(struct runner *runner)
@@ -295,6 +316,11 @@ static int deferred_open_channel(struct runner *runner, struct deferred_query *q
     query->channel = channel_at(memory, &setup);
     query->channel.board->applied_position = runner->board->applied_position;
 
+    if (query->use == READER_FOR_REHEARSAL) {
+        runner_rehearsal_prepare(runner, queued_query_record(queued), &query->channel);
+        return 0;
+    }
+
     /* The record has come through a mailbox of the same size. */
     const bool fits = mailbox_put(&query->channel.queries, RECORD_QUERY, queued->record, queued->record_bytes);
     lk_assert(fits);
@@ -324,7 +350,7 @@ static void deferred_start(struct runner *runner, struct deferred_query *query, 
                    strerror(-rc));
     readers->has_failed_start = rc < 0;
     if (rc < 0) {
-        deferred_fail(query, LOCKSTEP_EFULL);
+        deferred_fail(query, query->use == READER_FOR_REHEARSAL ? 0 : LOCKSTEP_EFULL);
         readers->was_short[query->fragile_method] = true; /* or else its short queries would fail, too */
         return;
     }
@@ -369,7 +395,7 @@ static bool readers_start_next(struct runner *runner, enum reader_use use)
     query->use = use;
     query->caller = queued->caller->id;
     query->tag = queued->tag;
-    query->pin = pin_of_first_page(runner, queued_query_record(queued));
+    query->pin = use == READER_FOR_EXPORT ? pin_of_first_page(runner, queued_query_record(queued)) : 0;
     deferred_start(runner, query, queued);
     query_queue_remove(&readers->waiting[use], queued, QUERY_TURN_NS);
 
@@ -385,7 +411,7 @@ static void deferred_pass_lines(struct runner *runner, struct deferred_query *qu
 {
     struct mailbox *lines = &query->channel.lines;
     struct mailbox_record line;
-    if (!mailbox_peek(lines, &line)) return;
+    if (query->use == READER_FOR_REHEARSAL || !mailbox_peek(lines, &line)) return;
 
     /* The node checks the content of a line, so only its size matters here. */
     pthread_mutex_lock(&runner->lines_lock);
@@ -403,7 +429,8 @@ static void deferred_end(struct runner *runner, struct deferred_query *query)
 {
     const struct channel_board *board = query->channel.board;
     deferred_fail(query, LOCKSTEP_EMACHINE);
-    runner_profile_merge(runner, runner_profile_row_of_reader(runner, &query->channel), &query->channel);
+    if (query->use != READER_FOR_REHEARSAL)
+        runner_profile_merge(runner, runner_profile_row_of_reader(runner, &query->channel), &query->channel);
 
     const bool was_abandoned = board->abandoned[query->tag] && query->fault.cause == CAUSE_EXIT;
     if (was_abandoned) query->error = LOCKSTEP_EUNAVAILABLE;
@@ -436,6 +463,12 @@ static bool deferred_pass_crash(struct runner *runner, struct deferred_query *qu
 
     /* SIGKILL most likely comes from the OOM killer. */
     const bool was_killed = query->fault.cause == CAUSE_SIGNAL && query->fault.detail == SIGKILL;
+
+    /* The OOM killer chooses readers first, whoever has used the memory, so that says nothing about a command. */
+    if (query->use == READER_FOR_REHEARSAL)
+        return runner_answer_deferred(runner, query->tag,
+                                      &(struct reply){.error = was_killed ? LOCKSTEP_EFULL : LOCKSTEP_EMACHINE}, 0);
+
     if (was_killed || board->out_of_memory) text_append(why.text, sizeof why.text, ", probably for lack of memory");
 
     const struct reply reply = {

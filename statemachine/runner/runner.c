@@ -5,7 +5,7 @@
  * entry in place, filters out duplicates, and hands the rest to the state machine. Replies go back through the queue
  * `answers`. Progress, hashes and faults are published on the board, a set of shared status words (channel.h).
  *
- * The state machine drives the inner loop. apply_run() calls its apply() once, and apply() pulls one command after
+ * The state machine drives the inner loop. runner_apply_run() calls its apply() once, and apply() pulls one command after
  * another through apply_next() and replies through apply_answer(). So most of the code in this file runs in callbacks.
  *
  * Terms:
@@ -650,7 +650,7 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
     struct runner *runner = run->runner;
     if (runner->stopped || run->ended) return NULL;
 
-    /* apply_run() has staged the first command. Each later call finishes one command and stages the next. */
+    /* runner_apply_run() has staged the first command. Each later call finishes one command and stages the next. */
     if (run->state != COMMAND_STAGED) {
         /* End the batch after a suspect, without publishing its answer. apply() may still fail on its way out, and
          * that failure must be attributed to the suspect too. */
@@ -707,9 +707,7 @@ static bool has_entries(struct runner *runner)
            !runner->stalled && !is_at_pause(runner) && mailbox_peek(&runner->channel.inbox, &record);
 }
 
-/* Apply one run with at most one call of apply(), and publish the progress to the node. The top of this file lists
- * the conditions that end a run. */
-static void apply_run(struct runner *runner)
+void runner_apply_run(struct runner *runner)
 {
     struct run *run = &runner->run;
     raft_index before = runner->base.index;
@@ -846,7 +844,7 @@ bool runner_work(struct runner *runner)
 {
     if (!runner->started && !runner->stopped) runner_start(runner);
     if (runner->copied_index != runner->board->copied_index) mapped_entries_leave(runner);
-    if (runner->started && has_entries(runner)) apply_run(runner);
+    if (runner->started && has_entries(runner)) runner_apply_run(runner);
     if (runner->channel.inbox.broken || runner->channel.queries.broken) runner_stop(runner, CAUSE_GARBAGE, 0, "");
     if (!runner->started || runner->stopped) return false;
 

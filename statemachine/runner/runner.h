@@ -37,9 +37,13 @@ struct reader_ops {
 
     /* In a reader that runs beside the runner: exit immediately, because nobody waits for the answer. */
     void (*exit)(void *context);
+
+    /* Whether a reader would get a complete and private copy of the state machine, and so may change its state. The
+     * runner has mapped channel_count channels for readers. NULL = never. */
+    bool (*is_isolated)(void *context, unsigned channel_count);
 };
 
-/* Long queries and exports each have so many readers. */
+/* Long queries, exports and rehearsals each have so many readers. */
 enum {
     RUNNER_CALLER_READERS_MAX = 2, /* for one caller */
     RUNNER_READERS_MAX = 8,        /* for all callers together */

@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <unistd.h>
 
 #include "lockstep/machine.h"
@@ -53,6 +54,9 @@ static int faulty_open(const struct lockstep_host *host, void **ret_machine)
     if (is_on("slow-start")) usleep(500000);
     if (is_on("hog")) allocate_or_crash(136 * MIB);
     while (is_on("hog")) usleep(10000);
+
+    /* With shared memory, no command is rehearsed, so each fault of a test reaches the log. */
+    (void)mmap(NULL, 1, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     *ret_machine = calloc(1, sizeof(struct faulty));
     return 0;
 }

@@ -47,7 +47,7 @@ class Counter:
         return self.method("stream_unary", name)(iter(notes), timeout=6 * CALL_SECONDS)
 
 
-class Calls(Case):
+class CallsCase(Case):
     def begin(self, nodes=3, sections=(), **options):
         self.nodes = self.cluster(
             nodes=nodes, machine=str(SUPPORT / "service_machine_1.so"), sections=STEADY | dict(sections), **options
@@ -63,6 +63,23 @@ class Calls(Case):
         self.assertIn(words, caught.exception.details())
         return trailers(caught.exception).get("lockstep-outcome")
 
+
+class Rehearsals(CallsCase):
+    """Not for ThreadSanitizer, whose own thread rules rehearsals out."""
+
+    def test_only_the_first_crash_of_a_client_and_method_reaches_the_log(self):  # H16
+        self.begin()
+        call = self.counter.call
+        self.fails(Status.ABORTED, "was skipped", call, "Add", "crash", 1, "a")
+        self.assertEqual(self.fails(Status.INVALID_ARGUMENT, "rehearsal", call, "Add", "crash", 2), "not-appended")
+        self.assertEqual([call("Add", "", 5, "b").number for _ in range(2)], [5, 5])
+        self.fails(Status.ABORTED, "was skipped", call, "Add", "crash", 1, "a")
+
+        self.assertEqual(call("Get").number, 5)
+        self.assertEqual(self.leader.metric("commands_skipped_total"), 1)
+
+
+class Calls(CallsCase):
     def test_a_follower_serves_every_kind_of_method(self):  # H15, SV10
         self.begin()
         counter = self.counter

@@ -125,6 +125,7 @@ static void call_release(struct call *call, enum grpc_status status)
     if (call->counts != NULL) call->counts->ends[status]++;
     if (call->method->end != NULL) call->method->end(call);
     if (call->work != WORK_NONE) work_abandon(api, call->work);
+    if (call->rehearsal.state == REHEARSAL_RUNNING) work_abandon(api, call->rehearsal.work);
     call_enqueue(call, NULL);
     if (call->flow != NULL) pacer_leave(&api->pacer, &call->waiter);
 

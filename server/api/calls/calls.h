@@ -23,6 +23,7 @@ enum work_kind { WORK_FREE, WORK_COMMAND, WORK_QUERY, WORK_BATCH };
 
 struct work {
     enum work_kind kind;
+    bool is_rehearsal; /* of a WORK_QUERY */
     uint32_t next_free;
     uint32_t place;    /* the query's slot in the node, for node_query_cancel() */
     size_t bytes;      /* counted in the client's quota */
@@ -31,6 +32,7 @@ struct work {
     struct connection *connection;
     struct batch *batch;      /* for WORK_BATCH */
     struct pacer_group *flow; /* counts the commands and their bytes; NULL: a query, or an urgent request */
+    uintptr_t method;         /* of the first command, as in struct rehearsal */
 };
 
 /* The metrics of one method of the state machine's services. */
@@ -49,6 +51,15 @@ struct retry {
     uint8_t leaders_lost; /* how many leaders disconnected while they had the query */
     uint32_t request_bytes;
     uint8_t *request; /* from retry_begin(); NULL: none */
+};
+
+/* The rehearsal of a call's next command. */
+struct rehearsal {
+    enum { REHEARSAL_NONE, REHEARSAL_RUNNING, REHEARSAL_DONE } state;
+    bool is_needed;   /* for the command that was asked about last */
+    uint32_t work;    /* while it runs */
+    int error;        /* when it is done */
+    uintptr_t method; /* identifies the method of a service, or else the command's kind */
 };
 
 /* An open call, from call_begin() to its end. */
@@ -91,6 +102,7 @@ struct call {
     bool watches_dead_letters; /* the audit log has recorded that this watch includes them */
 
     struct retry retry;
+    struct rehearsal rehearsal;
     struct audit_entry audit;
     struct method_counts *counts; /* NULL: the call is not counted by its method */
     struct watcher *watcher;      /* of a watch; or of a call that sleeps until an event */
@@ -282,6 +294,28 @@ void turns_serve(struct api *api);
 
 /* A command of this flow has got its outcome. */
 void turn_finish(struct api *api, struct pacer_group *flow, size_t bytes, const struct reply *outcome);
+
+/* rehearsals.c */
+/* The slow path of rehearsal_ask(). */
+int rehearsal_advance(struct call *call, const struct node_command *command, bool has_pending);
+
+/* Ask whether the call may propose this command, after turn_ask() has admitted it. has_pending: earlier commands of the
+ * call are still in the node; the handler asks again when they are answered.
+ * Returns 0 if it may; TURN_LATER if the handler must keep the command, and ask again for it in its `resume`;
+ * LOCKSTEP_EQUARANTINED if the rehearsal has crashed; or another error of node_propose(). Never ends the call. */
+static inline int rehearsal_ask(struct call *call, const struct node_command *command, bool has_pending)
+{
+    call->rehearsal.method = call->counts != NULL ? (uintptr_t)call->counts : command->kind;
+    if (call_api(call)->suspect_count == 0 && !call->rehearsal.is_needed) return 0;
+
+    return rehearsal_advance(call, command, has_pending);
+}
+
+/* The work's command was skipped. */
+void rehearsal_note_crash(struct api *api, const struct work *work);
+
+/* Handle the node's answer to a rehearsal, and free the work. */
+void rehearsal_answered(struct api *api, uint32_t work, const struct reply *answer);
 
 /* errors.c */
 extern const struct grpc_pair call_not_appended, call_repeated;

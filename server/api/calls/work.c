@@ -37,7 +37,8 @@ uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
         api->work_free = api->works[work].next_free;
     }
 
-    api->works[work] = (struct work){.kind = kind, .call = call, .connection = connection};
+    api->works[work] =
+        (struct work){.kind = kind, .call = call, .connection = connection, .method = call->rehearsal.method};
     api->works_waiting++;
     return work;
 }

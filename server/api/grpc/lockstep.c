@@ -29,19 +29,9 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
     call->retry.is_of_session = request.session != 0;
     if (!retry_begin(call, bytes, n)) return;
 
-    rc = turn_is_needed(request.kind) ? turn_ask(call, false) : 0;
-    if (rc == TURN_LATER && retry_keep_request(call, bytes, n)) return;
-    if (rc != 0) {
-        call->method->applied(call, &(struct reply){.error = rc == TURN_LATER ? LOCKSTEP_EFULL : rc});
-        return;
-    }
-
     /* The cluster cannot deduplicate a command without a session or key. Before a retry, the node must therefore
      * trace whether the first attempt was applied (M13). */
     const bool is_anonymous = call->key.seq == 0 && request.session == 0 && request.seq == 0;
-
-    uint32_t work = work_admit(call, WORK_COMMAND, request.command.size);
-    if (work == WORK_NONE) return;
 
     /* An idempotency key is stored in the session and seq fields. */
     struct node_command command = {.session =
@@ -54,6 +44,18 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
                                    .timeout_ns = call->may_forward ? call_left_ns(call, 0) : 0,
                                    .payload = (const uint8_t *)request.command.data,
                                    .payload_bytes = (uint32_t)request.command.size};
+
+    rc = turn_is_needed(request.kind) ? turn_ask(call, false) : 0;
+    if (rc == 0) rc = rehearsal_ask(call, &command, false);
+    if (rc == TURN_LATER && retry_keep_request(call, bytes, n)) return;
+    if (rc != 0) {
+        call->method->applied(call, &(struct reply){.error = rc == TURN_LATER ? LOCKSTEP_EFULL : rc});
+        return;
+    }
+
+    uint32_t work = work_admit(call, WORK_COMMAND, request.command.size);
+    if (work == WORK_NONE) return;
+
     rc = node_propose(api->node, &command, call->may_forward, work);
     if (!work_await(call, work, rc)) call->method->applied(call, &(struct reply){.error = rc});
 }

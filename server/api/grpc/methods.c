@@ -515,14 +515,6 @@ static int method_call_ask_node(struct call *call, struct method_request request
     const bool is_query = pb_method_of(request.kind)->is_query;
     const enum work_kind kind = is_query ? WORK_QUERY : WORK_COMMAND;
 
-    int rc = !is_query && turn_is_needed(request.kind) ? turn_ask(call, false) : 0;
-    if (rc != 0) return rc == TURN_LATER ? 0 : rc;
-
-    /* On failure, work_admit() ends the call and frees `m`. A waiting call is retried instead. */
-    const bool is_waiting = m->is_waiting;
-    uint32_t work = is_waiting ? work_try(call, kind, request.bytes.size) : work_admit(call, kind, request.bytes.size);
-    if (work == WORK_NONE) return is_waiting ? LOCKSTEP_EFULL : 0;
-
     const struct key_id key = method_call_key(call);
     request.bytes = method_call_payload(call, request);
     const struct node_command command = {.kind = (uint16_t)request.kind,
@@ -534,6 +526,15 @@ static int method_call_ask_node(struct call *call, struct method_request request
                                          .client = quota_name(call->connection->quota),
                                          .payload = (const uint8_t *)request.bytes.data,
                                          .payload_bytes = (uint32_t)request.bytes.size};
+
+    int rc = !is_query && turn_is_needed(request.kind) ? turn_ask(call, false) : 0;
+    if (rc == 0 && !is_query) rc = rehearsal_ask(call, &command, false);
+    if (rc != 0) return rc == TURN_LATER ? 0 : rc;
+
+    /* On failure, work_admit() ends the call and frees `m`. A waiting call is retried instead. */
+    const bool is_waiting = m->is_waiting;
+    uint32_t work = is_waiting ? work_try(call, kind, request.bytes.size) : work_admit(call, kind, request.bytes.size);
+    if (work == WORK_NONE) return is_waiting ? LOCKSTEP_EFULL : 0;
 
     /* Polls may read stale state, because a later change wakes the call again. Other queries are follower reads, so
      * that their responses need not travel between nodes. */

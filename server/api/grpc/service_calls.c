@@ -290,6 +290,9 @@ static int service_call_propose(struct service_call *service_call, const struct 
     if (rc != 0) return rc;
     call->asks_again = service_call->needs_operate; /* do not audit a retry of this command again */
 
+    rc = rehearsal_ask(call, &command, call->work != WORK_NONE);
+    if (rc != 0) return rc;
+
     uint32_t work = work_try(call, WORK_COMMAND, command.payload_bytes);
     if (work == WORK_NONE) return LOCKSTEP_EFULL;
     rc = node_propose(service_call_api(service_call)->node, &command, true, work);

@@ -185,7 +185,16 @@ static int batch_propose_command(struct batch *batch, const struct pb_propose_re
     batch->call->asks_again = true;
     if (stream_awaits_forward(batch->call)) return LOCKSTEP_EFULL;
 
+    struct node_command command = {.session = request->session,
+                                   .seq = request->seq,
+                                   .kind = (uint16_t)request->kind,
+                                   .client = quota_name(batch->call->connection->quota),
+                                   .payload = (const uint8_t *)request->command.data,
+                                   .payload_bytes = (uint32_t)request->command.size,
+                                   .waits = batch->call->may_wait};
+
     rc = turn_ask(batch->call, batch->work != WORK_NONE);
+    if (rc == 0) rc = rehearsal_ask(batch->call, &command, batch->call->stream->outstanding > 0);
     if (rc != 0) return rc;
 
     /* All commands of a batch share one work, and so one tag. */
@@ -196,13 +205,6 @@ static int batch_propose_command(struct batch *batch, const struct pb_propose_re
         api->works[batch->work].flow = batch->call->flow;
     }
 
-    struct node_command command = {.session = request->session,
-                                   .seq = request->seq,
-                                   .kind = (uint16_t)request->kind,
-                                   .client = quota_name(batch->call->connection->quota),
-                                   .payload = (const uint8_t *)request->command.data,
-                                   .payload_bytes = (uint32_t)request->command.size,
-                                   .waits = batch->call->may_wait};
     rc = node_propose(api->node, &command, batch->call->may_forward, batch->work);
 
     if (rc == 0) {
@@ -462,7 +464,9 @@ static bool stream_propose_postponed(struct call *call)
         }
 
         /* Only a limit of this stream or client leaves capacity for other streams. */
-        if (!batch->complete) return batch->waits_for_answers || stream_awaits_forward(call) || turn_is_awaited(call);
+        if (!batch->complete)
+            return batch->waits_for_answers || stream_awaits_forward(call) || turn_is_awaited(call) ||
+                   call->rehearsal.is_needed;
     }
 
     call_enqueue(call, NULL);

@@ -44,6 +44,7 @@ enum {
     API_CONN_SHARE = 4,            /* a connection may use 1/4 of the node's capacity for queries */
     API_FLOWS_MAX = 8,             /* methods of a connection whose commands are paced separately */
     API_FAILING_MAX = 16,          /* clients whose failures are tracked at a time */
+    API_SUSPECTS_MAX = 256,        /* pairs of client and method whose commands are rehearsed */
     API_IN_BYTES = 65536,          /* bytes per read */
     API_SLICE_BYTES = 8192,        /* bytes handled before checking whether the iteration's time is over */
     API_OUT_BYTES = 262144,        /* bytes written to a connection at a time */
@@ -255,6 +256,13 @@ struct api {
     uint32_t works_waiting; /* works whose call is still open */
     struct pacer pacer;
     struct failures failures;
+
+    uint32_t suspect_count; /* see rehearsals.c */
+    struct suspect {
+        uint64_t caller;
+        uintptr_t method; /* as in struct rehearsal */
+        uint64_t until_ns;
+    } suspects[API_SUSPECTS_MAX];
 
     /* The handlers. */
     struct call_queue waiting; /* streams that wait for space in the node, the oldest first */

@@ -158,7 +158,7 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
     memcpy(place, record, sizeof *record);
     if (count > 0) memcpy(place + sizeof *record, bytes, count);
 
-    if (!quarantine_is_empty(apply, &a->queries)) {
+    if (!quarantine_is_empty(apply, &a->queries) && !record->is_rehearsal) {
         const struct mailbox_record claimed = {.count = (uint32_t)sizeof *record + count, .bytes = place};
         if (quarantine_has(apply, &a->queries, (struct command_mark){.hash = channel_query_hash(claimed)}))
             return LOCKSTEP_EMACHINE;

@@ -287,7 +287,7 @@ static void queue_release(struct requests *requests, struct node_read_queue *q, 
  * stream do not count: they recur for as long as a client waits, and would keep an idle cluster writing. */
 static bool query_needs_time(const struct requests *requests, const struct node_query *query)
 {
-    if (!node_ticks_give_time(requests)) return false;
+    if (!node_ticks_give_time(requests) || query->is_rehearsal) return false;
     if (query->kind == COMMAND_CALL) return query->consistency != NODE_BOUNDED_STALE;
 
     /* The rows of a managed state machine come from its author's tables(), which may leave out expired ones. */
@@ -372,6 +372,13 @@ static int query_take(struct requests *requests, const struct node_query *query,
     };
     if (query->client != NULL)
         memcpy(read.record.client, query->client, strnlen(query->client, sizeof read.record.client - 1));
+
+    if (query->is_rehearsal) {
+        read.record.is_rehearsal = true;
+        read.record.rehearsal.session = query->session;
+        read.record.rehearsal.seq = query->seq;
+        read.record.rehearsal.time_ns = node_majority_time(&requests->replication).reached_ns;
+    }
 
     if (queue == NODE_READ_QUEUES) {
         rc = read_run(requests, &read, query->query);

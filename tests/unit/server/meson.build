@@ -158,6 +158,7 @@ foreach name : [
   'machine',
   'methods',
   'quotas',
+  'rehearsals',
   'replies',
   'requests',
   'shards',

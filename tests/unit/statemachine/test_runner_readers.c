@@ -62,13 +62,6 @@ static void counter_close(void *machine)
     (void)machine;
 }
 
-static int counter_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
-{
-    (void)machine, (void)replies;
-    for (; batch->next(batch) != NULL; command_count++) interrupted_elsewhere += is_interrupted();
-    return 0;
-}
-
 static void counter_misbehave(const char *word)
 {
     if (strcmp(word, "crash") == 0) raise(SIGKILL);
@@ -80,6 +73,22 @@ static void counter_misbehave(const char *word)
     memset(answers->bytes, 0x5b, 64);
     answers->counters->tail = 64;
     _exit(0);
+}
+
+static int counter_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    (void)machine;
+    for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL; command_count++) {
+        char word[16];
+        snprintf(word, sizeof word, "%.*s", (int)command->payload_bytes, (const char *)command->payload);
+        interrupted_elsewhere += is_interrupted();
+
+        if (strcmp(word, "loud") == 0) host->log(host->context, "applied");
+        if (strcmp(word, "fatal") == 0) replies->answer(replies, LOCKSTEP_FATAL, 0, NULL, 0);
+        if (strcmp(word, "first") == 0 && command_count > 0) _exit(1);
+        counter_misbehave(word);
+    }
+    return 0;
 }
 
 static int counter_query(void *machine, const uint8_t *query, size_t query_bytes, struct lockstep_replies *replies)
@@ -664,4 +673,98 @@ TEST(a_crash_in_a_page_fails_only_that_page)
     ask_page(2, "exit", NEXT_PAGE(9));
     expect_end(2, LOCKSTEP_EMACHINE, "query() ended with exit status 0");
     ck_assert(!runner_has_readers(rig.runner) && !rig_status(&rig).failed);
+}
+
+/* --- rehearsals --- */
+
+static bool is_always_isolated(void *context, unsigned channel_count)
+{
+    (void)context, (void)channel_count;
+    return true;
+}
+
+/* Returns the error of the answer. */
+static int rehearse(struct query_record query, const char *word)
+{
+    query.is_rehearsal = true;
+    ck_assert(rig_ask(&rig, query, word));
+    next_end();
+    return answer.reply.error;
+}
+
+static const struct {
+    const char *word;
+    int error;
+} rehearsals[] = {
+    {"loud", 0},
+    {"exit", LOCKSTEP_EMACHINE},
+    {"fatal", LOCKSTEP_EMACHINE},
+    {"hang", LOCKSTEP_EMACHINE},
+    {"crash", LOCKSTEP_EFULL}, /* as if by the OOM killer */
+};
+
+TEST_LOOP(a_rehearsal_tells_whether_a_command_fails_and_has_no_effects, 0, sizeof rehearsals / sizeof *rehearsals)
+{
+    ops.is_isolated = is_always_isolated;
+    if (strcmp(rehearsals[_i].word, "hang") == 0) processes.timeout_ns = 1000000;
+    apply_command();
+
+    ck_assert_int_eq(rehearse((struct query_record){0}, rehearsals[_i].word), rehearsals[_i].error);
+    ck_assert(answer.is_deferred);
+
+    const struct profile_row *row = &rig.channel.profile->rows[PROFILE_ROW_UNNAMED + PROFILE_QUERY];
+    ck_assert(row->calls[PROFILE_OK] == 0 && row->calls[PROFILE_FAULTED] == 0);
+    ck_assert(command_count == 1 && !rig_status(&rig).failed);
+    ck_assert_str_eq(rig_line(&rig), "");
+}
+
+TEST(a_retry_survives_its_rehearsal_even_if_the_command_would_now_crash)
+{
+    const struct key_id key = key_id_of("", "a", 1), other = key_id_of("", "b", 1);
+    ops.is_isolated = is_always_isolated;
+    rig.session = key.session;
+    rig.seq = key.seq;
+    entry(&rig, "first");
+    rig_commit(&rig);
+    rig_run(&rig);
+
+    ck_assert_int_eq(rehearse((struct query_record){.rehearsal = {key.session, key.seq}}, "first"), 0);
+    ck_assert_int_eq(rehearse((struct query_record){.rehearsal = {other.session, other.seq}}, "first"),
+                     LOCKSTEP_EMACHINE);
+}
+
+TEST(a_command_passes_where_no_fork_is_possible_or_a_fork_could_have_effects) /* H16 */
+{
+    /* The test's flags are in a shared mapping, like the state of some plugins. */
+    ck_assert_int_eq(rehearse((struct query_record){0}, "exit"), 0);
+
+    ops.is_isolated = is_always_isolated;
+    rig.runner->setup.is_unconfined = true;
+    ck_assert_int_eq(rehearse((struct query_record){0}, "exit"), 0);
+
+    rig.runner->setup.is_unconfined = false;
+    ops.start = start_never;
+    ck_assert_int_eq(rehearse((struct query_record){0}, "exit"), 0);
+}
+
+static void *wait_at_barrier(void *barrier)
+{
+    (void)pthread_barrier_wait(barrier);
+    return NULL;
+}
+
+TEST(a_process_with_further_threads_is_not_isolated) /* H16 */
+{
+    unsigned mapping_count = 0;
+    while (!ops.is_isolated(ops.context, mapping_count)) ck_assert_uint_lt(mapping_count++, 16);
+
+    pthread_t threads[RUNNER_THREADS];
+    pthread_barrier_t barrier;
+    ck_assert_int_eq(pthread_barrier_init(&barrier, NULL, RUNNER_THREADS + 1), 0);
+    for (int i = 0; i < RUNNER_THREADS; i++)
+        ck_assert_int_eq(pthread_create(&threads[i], NULL, wait_at_barrier, &barrier), 0);
+    ck_assert(!ops.is_isolated(ops.context, mapping_count));
+
+    (void)pthread_barrier_wait(&barrier);
+    for (int i = 0; i < RUNNER_THREADS; i++) ck_assert_int_eq(pthread_join(threads[i], NULL), 0);
 }

@@ -125,6 +125,7 @@ TEST(errors_are_told_by_status_and_trailers)
             ck_assert_str_eq(seen(0)->retry_after, refusals[i].retry_after);
             ck_assert_str_eq(seen(0)->outcome, refusals[i].outcome);
             ck_assert_uint_gt(strlen(seen(0)->message), 10);
+            rig.api->suspect_count = 0; /* or else the commands after the skip would be rehearsed */
         }
     }
     rig.node.status.runner.shards = 2; /* SH8: the reply that is gone may have been a redirect */

@@ -474,11 +474,14 @@ TEST(a_skipped_or_quarantined_command_fails_alone_and_in_its_place) /* X7 */
     rig.node.quarantined_seq = 2;
     send_commands(1, 4);
     rig_settle(&rig);
-    fake_answer(&rig.node, 1, LOCKSTEP_ESKIPPED);
-    rig_settle(&rig);
-    fake_answer(&rig.node, 1, LOCKSTEP_EQUARANTINED); /* as for a forwarded command */
-    fake_answer(&rig.node, 1, 0);
-    rig_settle(&rig);
+
+    /* After the skip, each command has a rehearsal first. The third is rejected like a forwarded command. */
+    static const int answers[] = {LOCKSTEP_ESKIPPED, 0, 0, LOCKSTEP_EQUARANTINED, 0, 0};
+    for (size_t i = 0; i < sizeof answers / sizeof *answers; i++) {
+        fake_answer(&rig.node, 1, answers[i]);
+        rig_settle(&rig);
+    }
+
     for (unsigned i = 0; i < 4; i++) {
         ck_assert_uint_eq(result_of(i).outcome, outcomes[i]);
         ck_assert_int_eq(result_of(i).quarantined, outcomes[i] == OUTCOME_NOT_APPENDED);

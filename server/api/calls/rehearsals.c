@@ -1,0 +1,131 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* rehearsals.c - keeps a client whose commands crash the state machine from restarting it again and again.
+ * Thread: loop. Owns: api.suspects, and the member `rehearsal` of each call.
+ *
+ * A client and a method are a "suspect" for a minute after such a command was skipped. Each command of a suspect first
+ * runs in a forked copy of this node's state machine (H16), and is proposed only if the copy survives. A crash there
+ * begins a new minute. So the client's good commands still succeed, and nobody else pays for the bad ones.
+ *
+ *   NONE ── rehearsal_ask() ──> RUNNING ── the node answers ──> DONE ── rehearsal_ask() again ──> NONE
+ *
+ * Each node knows only the skipped commands that it has received itself. */
+#include <stdio.h>
+
+#include "server/api/calls/calls.h"
+#include "statemachine/runner/key_id.h"
+
+#define SUSPECT_NS (60000 * (uint64_t)API_MS)
+
+/* Also forgets the suspects whose minute is over. NULL: there is none. */
+static struct suspect *suspect_find(struct api *api, uint64_t caller, uintptr_t method)
+{
+    const uint64_t now_ns = api_now_ns(api);
+    for (uint32_t i = 0; i < api->suspect_count;) {
+        struct suspect *suspect = &api->suspects[i];
+        if (suspect->until_ns <= now_ns)
+            *suspect = api->suspects[--api->suspect_count];
+        else if (suspect->caller == caller && suspect->method == method)
+            return suspect;
+        else
+            i++;
+    }
+    return NULL;
+}
+
+/* An unused entry, or else the one that would expire first. */
+static struct suspect *suspect_take(struct api *api)
+{
+    if (api->suspect_count < API_SUSPECTS_MAX) return &api->suspects[api->suspect_count++];
+
+    struct suspect *oldest = api->suspects;
+    for (struct suspect *suspect = api->suspects; suspect < api->suspects + API_SUSPECTS_MAX; suspect++)
+        if (suspect->until_ns < oldest->until_ns) oldest = suspect;
+    return oldest;
+}
+
+void rehearsal_note_crash(struct api *api, const struct work *work)
+{
+    const struct quota *quota = work->connection->quota;
+    struct suspect *suspect = suspect_find(api, quota->caller, work->method);
+
+    if (suspect == NULL) {
+        char line[256];
+        snprintf(line, sizeof line,
+                 "a command of the client %s has crashed or hung the state machine, so its commands of that method are "
+                 "rehearsed until a minute after the last such fault",
+                 quota->client);
+        api->options.log(api->options.log_context, NODE_LOG_WARN, "api", line);
+        suspect = suspect_take(api);
+    }
+    *suspect = (struct suspect){quota->caller, work->method, api_now_ns(api) + SUSPECT_NS};
+}
+
+static int rehearsal_begin(struct call *call, const struct node_command *command)
+{
+    struct api *api = call_api(call);
+    const uint32_t work = work_try(call, WORK_QUERY, command->payload_bytes);
+    if (work == WORK_NONE) return LOCKSTEP_EFULL;
+
+    const uint64_t seq =
+        command->key_date_ms != 0 ? key_seq_with_date(command->seq, command->key_date_ms) : command->seq;
+
+    /* The state must be current. Otherwise the rehearsal of a retry might not find the original's answer. */
+    const bool has_deadline = call->deadline_ns != UINT64_MAX;
+    const struct node_query query = {.kind = command->kind,
+                                     .client = command->client,
+                                     .caller = call->connection->quota->caller,
+                                     .consistency = NODE_FOLLOWER,
+                                     .timeout_ns = has_deadline ? call_left_ns(call, API_TICK_MS) : 0,
+                                     .query = command->payload,
+                                     .query_bytes = command->payload_bytes,
+                                     .is_rehearsal = true,
+                                     .session = command->session,
+                                     .seq = seq,
+                                     .ret_place = &api->works[work].place};
+    const int rc = node_query(api->node, &query, false, work);
+    if (rc != 0) {
+        work_free(api, work);
+        return rc;
+    }
+
+    api->works[work].is_rehearsal = true;
+    call->rehearsal.state = REHEARSAL_RUNNING;
+    call->rehearsal.work = work;
+    return TURN_LATER;
+}
+
+int rehearsal_advance(struct call *call, const struct node_command *command, bool has_pending)
+{
+    struct rehearsal *rehearsal = &call->rehearsal;
+    if (rehearsal->state == REHEARSAL_RUNNING) return TURN_LATER;
+    if (rehearsal->state == REHEARSAL_DONE) {
+        rehearsal->state = REHEARSAL_NONE;
+        return rehearsal->error;
+    }
+
+    rehearsal->is_needed = suspect_find(call_api(call), call->connection->quota->caller, rehearsal->method) != NULL;
+    if (!rehearsal->is_needed) return 0;
+
+    /* The command may depend on the call's earlier ones, so its rehearsal must see their effects. */
+    return has_pending ? TURN_LATER : rehearsal_begin(call, command);
+}
+
+void rehearsal_answered(struct api *api, uint32_t work, const struct reply *answer)
+{
+    struct call *call = api->works[work].call;
+    if (answer->error == LOCKSTEP_EMACHINE) rehearsal_note_crash(api, &api->works[work]);
+    work_free(api, work);
+    if (call == NULL) return;
+
+    /* Whatever has kept the rehearsal from a verdict, the command is in no log. */
+    int error = answer->error;
+    if (error == LOCKSTEP_EMACHINE) error = LOCKSTEP_EQUARANTINED;
+    if (error != 0 && !error_is_not_appended(error)) error = LOCKSTEP_EUNAVAILABLE;
+
+    call->is_overloaded |= error == LOCKSTEP_EFULL && answer->code == QUERY_CODE_LATE;
+    call->rehearsal.state = REHEARSAL_DONE;
+    call->rehearsal.error = error;
+
+    /* A call that is in a queue will ask again anyway. */
+    if (call->queue == NULL) call_enqueue(call, &api->methods.ready);
+}
