@@ -96,7 +96,8 @@ dep_crypto = dependency('libcrypto', version: '>=3.0', include_type: 'system')
 dep_ssl = dependency('libssl', version: '>=3.0', include_type: 'system')
 dep_seccomp = dependency('libseccomp', version: '>=2.5', include_type: 'system')
 
-dep_check = dependency('check', version: '>=0.15', include_type: 'system', required: get_option('tests'))
+tests_option = get_option('tests').disable_auto_if(meson.is_subproject())
+dep_check = dependency('check', version: '>=0.15', include_type: 'system', required: tests_option)
 
 protoc = find_program('protoc')
 protoc_gen_c = find_program('protoc-gen-c')
@@ -115,6 +116,8 @@ assert(has_python_protobuf, 'the protobuf module for Python is missing; install 
 
 # The binaries print their own manual pages, so the build must be able to run them.
 writes_manuals = not meson.is_cross_build() and get_option('b_sanitize') == 'none'
+
+shared_directory = get_option('datadir') / 'lockstep'
 
 # An extension adds itself to four lists, which extensions/README.md describes.
 # 1. The commands of the binary.
@@ -209,6 +212,7 @@ if writes_manuals
   endforeach
 endif
 
+subdir('tools/dist')
 subdir('tests')
 if dep_check.found()
   extension_tests = []

@@ -145,3 +145,6 @@ dep_transcode_load = declare_dependency(
   ),
   link_args: get_option('b_sanitize') != 'none' ? ['-Wl,--push-state,--no-as-needed,-lstdc++,--pop-state'] : [],
 )
+
+# Users generate their stubs from these files.
+install_headers(admin_proto, api_protos, subdir: 'lockstep/v1')

@@ -40,4 +40,14 @@ import('pkgconfig').generate(
   uninstalled_variables: ['machinesdir=${prefix}'],
 )
 
+meson.override_dependency(
+  'lockstep-machine',
+  declare_dependency(
+    include_directories: 'include',
+    link_with: lib_machine,
+    compile_args: '-ffp-contract=off',
+    link_args: machine_link_args,
+  ),
+)
+
 subdir('rust')

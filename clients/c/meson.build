@@ -41,9 +41,18 @@ lib_client_shared = shared_library(
   install: true,
 )
 install_headers('../../sdk/include/lockstep/client.h', subdir: 'lockstep')
+
+# Outside /usr, the dynamic linker finds the library only if the program records where it is.
 import('pkgconfig').generate(
   lib_client_shared,
   name: 'lockstep-client',
   filebase: 'lockstep-client',
   description: 'The C client of lockstep',
+  libraries: get_option('prefix') == '/usr' ? [] : ['-Wl,-rpath,${runpath}'],
+  variables: ['runpath=${libdir}'],
+  uninstalled_variables: ['runpath=${prefix}/clients/c'],
+)
+meson.override_dependency(
+  'lockstep-client',
+  declare_dependency(include_directories: '../../sdk/include', link_with: lib_client_shared),
 )

@@ -11,4 +11,5 @@ generator = pathlib.Path(__file__).with_name("generate.py")
 if generator.exists():
     runpy.run_path(str(generator), run_name="__main__")
 
-setuptools.setup()
+# pyproject.toml has no form of this field that both old and new releases of setuptools accept.
+setuptools.setup(license="Apache-2.0")

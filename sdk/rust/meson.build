@@ -8,6 +8,6 @@ install_data(
   'panics.rs',
   'service.rs',
   'table.rs',
-  install_dir: get_option('datadir') / 'lockstep' / 'rust',
+  install_dir: shared_directory / 'rust',
   install_tag: 'devel',
 )

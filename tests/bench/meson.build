@@ -36,7 +36,7 @@ endif
 # The counts of cost.json are those of gcc with -O2.
 if cc.get_id() == 'gcc' and get_option('optimization') == '2' and cc.has_header(
   'valgrind/callgrind.h',
-  required: get_option('tests'),
+  required: tests_option,
 )
   cost = [
     shared_module('baton', 'baton.c', name_prefix: '', dependencies: dep_dl, build_by_default: false),

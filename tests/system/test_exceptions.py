@@ -87,7 +87,9 @@ class Exceptions(ThrowingCase):
     def test_a_profiler_finds_the_file_of_an_unconfined_state_machine(self):
         node = self.start("throwing.so", sections={"runner": {"confinement": "off"}})
         node.write(b"start")
-        self.assertRegex(pathlib.Path(f"/proc/{machines_of(node)[0]}/maps").read_text(), rf" r-xp .* {node.data}/.*\.so")
+        self.assertRegex(
+            pathlib.Path(f"/proc/{machines_of(node)[0]}/maps").read_text(), rf" r-xp .* {node.data}/.*\.so"
+        )
 
     @full_length_only
     def test_perf_names_the_functions_of_the_plugin(self):

@@ -13,7 +13,7 @@ import signal
 import tarfile
 import unittest
 
-from harness import node, process, programs, settings, typescript
+from harness import installation, node, process, programs, settings, typescript
 from harness.case import Case, main, say
 from harness.guides import guide_blocks
 from harness.waiting import until
@@ -341,7 +341,12 @@ class Installed(Case):
                 """print(lockstep.Client().propose("incr visits 1"))'"""
             ),
         )
-        (self.debian.root / "srv/ask.c").write_text(CLIENT)
+        self.assertEqual(installation.missing_files(self.debian.root / "usr"), [])
+        self.assertEqual(installation.broken_links(self.debian.root / "usr"), [])
+        metadata = """import importlib.metadata as m; print(m.metadata("lockstep")["License"])"""
+        self.assertEqual(self.sh(f"python3 -c '{metadata}'"), "Apache-2.0")
+
+        (self.debian.root / "srv/ask.c").write_text(installation.CLIENT)
         self.assertEqual(self.sh("cd /srv; cc ask.c -o ask $(pkg-config --cflags --libs lockstep-client); ./ask"), "")
         self.assertEqual(self.sh("lockstep query get from"), "C")
         self.sh(
@@ -460,20 +465,6 @@ listen_monitor = "127.0.0.1:760{n}"
 [access]
 ops = ["monitor", "read", "write", "operate", "backup"]
 relay = ["monitor", "read", "write", "shard"]
-"""
-
-CLIENT = """
-#include <lockstep/client.h>
-int main(void)
-{
-    struct lockstep_client_options options = {.size = sizeof options, .endpoints = "127.0.0.1:7401"};
-    struct lockstep_proposal proposal = {.command = "put from C", .command_bytes = 10};
-    struct lockstep_client *client;
-    struct lockstep_result result;
-    char why[256];
-    return lockstep_client_open(&options, &client, why, sizeof why) ||
-           lockstep_propose_wait(client, &proposal, &result);
-}
 """
 
 if __name__ == "__main__":

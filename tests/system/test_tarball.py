@@ -11,7 +11,7 @@ import unittest
 import urllib.error
 import urllib.request
 
-from harness import privileges, process, programs, settings, typescript
+from harness import installation, privileges, process, programs, settings, typescript
 from harness.guides import guide_blocks
 from harness.waiting import until
 
@@ -23,22 +23,6 @@ OLD_GLIBC = TOOLCHAIN / f"{CPU}-conda-linux-gnu/sysroot/lib64"
 
 USER = 4242
 AS_USER = ["setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"] if os.geteuid() == 0 else []
-
-CLIENT = """
-#include <lockstep/client.h>
-
-int main(void)
-{
-    struct lockstep_client_options options = {.size = sizeof options, .endpoints = "127.0.0.1:7401"};
-    struct lockstep_proposal proposal = {.command = "put from C", .command_bytes = 10};
-    struct lockstep_client *client;
-    struct lockstep_result result;
-    char why[256];
-
-    if (lockstep_client_open(&options, &client, why, sizeof why) != 0) return 1;
-    return lockstep_propose_wait(client, &proposal, &result) != 0;
-}
-"""
 
 
 def post(path, body):
@@ -119,10 +103,14 @@ class Archive(unittest.TestCase):
         self.assertIn("version 2.34", self.in_bare_root("/lib64/libc.so.6"))
         self.start_cluster("--nodes 5")
 
-        (self.home / "client.c").write_text(CLIENT)
+        (self.home / "client.c").write_text(installation.CLIENT)
         self.on_host("cc client.c -o client $(pkg-config --cflags --libs lockstep-client); ./client")
 
         self.assertEqual(self.in_bare_root("lockstep query get from --timeout 1m"), "C")
+
+    def test_the_archive_is_whole(self):
+        self.assertEqual(installation.missing_files(self.home / "opt/lockstep"), [])
+        self.assertEqual(installation.broken_links(self.home / "opt/lockstep"), [])
 
     def test_a_service_takes_json(self):
         self.on_host("lockstep machine new bank --service; make")

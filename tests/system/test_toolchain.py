@@ -5,6 +5,7 @@ import hashlib
 import json
 import os
 import pathlib
+import re
 
 from harness import process, settings
 from harness.case import Case, main
@@ -63,17 +64,16 @@ class ToolchainCase(Case):
 
 
 class BuildSystems(ToolchainCase):
-    def build_guide_projects(self):
+    def build_guide_projects(self, cmake_package):
         """Each project also gets a client, and a function that the server's zstd would replace."""
         self.write("hall.c", USES_ZSTD + '__attribute__((visibility("default")))' + OWN_ZSTD)
         self.write("client.c", CLIENT)
         self.write(
             "CMakeLists.txt",
-            code_blocks(GUIDE, "cmake")[0]
+            re.sub(r"find_package\(.*", cmake_package, code_blocks(GUIDE, "cmake")[0])
             + """
-            pkg_check_modules(CLIENT REQUIRED IMPORTED_TARGET lockstep-client)
             add_executable(client client.c)
-            target_link_libraries(client PRIVATE PkgConfig::CLIENT)\n""",
+            target_link_libraries(client PRIVATE lockstep::client)\n""",
         )
         self.write(
             "meson.build",
@@ -90,7 +90,12 @@ class BuildSystems(ToolchainCase):
             self.assertEqual(self.diagnostics(plugin), {})
 
     def test_projects_build_against_the_source_tree(self):
-        self.build_guide_projects()
+        self.build_guide_projects("""
+            find_package(PkgConfig REQUIRED)
+            foreach(name client machine)
+              pkg_check_modules(${name} REQUIRED IMPORTED_TARGET GLOBAL lockstep-${name})
+              add_library(lockstep::${name} ALIAS PkgConfig::${name})
+            endforeach()""")
 
     def test_projects_build_against_an_installation(self):
         staged = self.root / "staged"
@@ -98,7 +103,7 @@ class BuildSystems(ToolchainCase):
         self.environment["PKG_CONFIG_PATH"] = str(next(staged.rglob("lockstep-machine.pc")).parent)
         self.environment["PKG_CONFIG_SYSROOT_DIR"] = str(staged)
 
-        self.build_guide_projects()
+        self.build_guide_projects(f"find_package(lockstep 0.6 REQUIRED PATHS {staged}/usr/local NO_DEFAULT_PATH)")
 
     def test_cargo_binds_static_libraries_and_exported_functions_locally(self):
         self.archive("libown.a", OWN_ZSTD)

@@ -204,6 +204,9 @@ check_packages_and_chart() {
 }
 
 long_packages() {
+    ensure build test system rust
+    built && check "installations from a git URL" system_python tests/system/test_installation.py
+
     has_micromamba packages || return 0
     ensure build test typescript node tarball bare
     check_packages_and_chart

@@ -36,7 +36,7 @@ build_debs() {
     if [ -d "$tree/subprojects/packagecache" ]; then cp -rL "$tree/subprojects/packagecache" "$source/subprojects"; fi
     meson subprojects download --sourcedir "$source"
 
-    mv "$source/tools/dist/debian" "$source"
+    cp -r "$source/tools/dist/debian" "$source"
     cat >"$source/debian/changelog" <<END
 lockstep ($version) $codename; urgency=medium
 

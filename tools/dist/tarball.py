@@ -68,16 +68,6 @@ SUBPROJECT_LICENCES = {"musl": "COPYRIGHT", "quickjs": "LICENSE"}
 # glibc and its unwinder stay those of the host, because the user's plugins are built against them.
 HOST_LIBRARIES = re.compile(r"(ld-linux.*|libc|libm|libdl|librt|libpthread|libgcc_s)\.so")
 
-# What `meson install` leaves out: patterns in the source tree, by their destination.
-EXTRA_FILES = {
-    ".": ["LICENSE"],
-    "include/lockstep/v1": ["proto/lockstep/v1/*.proto"],
-    "share/doc/lockstep": ["README.md", "CHANGELOG.md", "SECURITY.md"],
-    "share/lockstep": ["tools/dist/*.json", "tools/dist/*.toml", "tools/dist/*.yml", "tools/dist/offsite.sh"],
-    "share/lockstep/etcd-api": ["extensions/etcd/machine/*.proto"],
-    "share/lockstep/sql": ["extensions/sql/machine/sql.proto"],
-}
-
 
 def run(*command, **options):
     subprocess.run(command, check=True, **options)
@@ -192,16 +182,7 @@ def install(root):
     for machine in (private / "machines").iterdir():
         (private / machine.name).symlink_to(f"machines/{machine.name}")
 
-    for destination, patterns in EXTRA_FILES.items():
-        (root / destination).mkdir(parents=True, exist_ok=True)
-        for pattern in patterns:
-            for file in TREE.glob(pattern):
-                shutil.copyfile(file, root / destination / file.name)
-    run(TREE / "tools/dist/guides.py", root / "share/doc/lockstep")
-
-    # The dynamic linker does not search the archive, so a client must record where its library is.
-    client_pc = root / "lib/pkgconfig/lockstep-client.pc"
-    client_pc.write_text(client_pc.read_text().replace("Libs: ", "Libs: -Wl,-rpath,${libdir} "))
+    shutil.copyfile(TREE / "LICENSE", root / "LICENSE")
 
 
 def elf_files(root):

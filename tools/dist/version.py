@@ -17,6 +17,7 @@ PLACES = {
     "tools/dist/chart/Chart.yaml": r"^(?:version|appVersion): ",
     "tools/dist/chart/values.yaml": r"^image: lockstep:",
     "clients/python/pyproject.toml": r'^version = "',
+    "clients/python/lockstep/__init__.py": r'^__version__ = "',
     "clients/node/package.json": r'^  "version": "',
     "clients/node/package-lock.json": r'"name": "lockstep-client",\s+"version": "',
     "sdk/rust/Cargo.toml": r'^version = "',

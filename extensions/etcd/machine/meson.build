@@ -33,3 +33,4 @@ etcd_api_sources = [
     'watch.c',
   ),
 ]
+install_data('etcd.proto', 'mvcc.proto', install_dir: shared_directory / 'etcd-api')

@@ -11,3 +11,4 @@ sql_descriptors = custom_target(
   command: [python, '@INPUT0@', '@INPUT1@', 'sql_descriptors'],
 )
 machines += {'sql': {'sources': [sql_descriptors, files('batch.c', 'machine.c', 'text.c')], 'dependencies': dep_sql}}
+install_data('sql.proto', install_dir: shared_directory / 'sql')
