@@ -102,8 +102,8 @@ class FromGit(unittest.TestCase):
             f" 'git+{URL}@{COMMIT}#subdirectory=clients/python'",
         )
 
-        script = "import lockstep; print(lockstep.__version__, lockstep.Client().propose('incr visits 7').text)"
-        self.assertEqual(self.shell(self.project, f'venv/bin/python -c "{script}"'), f"{VERSION} 7")
+        script = "import lockstep; print(lockstep.__version__, lockstep.Client().propose('incr visits 7').reply)"
+        self.assertEqual(self.shell(self.project, f'venv/bin/python -c "{script}"'), f"{VERSION} b'7'")
 
     def test_cargo_builds_a_plugin_with_the_crate(self):
         example = self.project / "bank"
