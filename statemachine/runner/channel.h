@@ -245,8 +245,8 @@ enum record_type {
     RECORD_COMMAND,     /* of a skipped command: struct command_record, the payload, the client's name, the reply */
     RECORD_OUTCOME, /* struct outcome_record, the reply. Every position has either this record or a RECORD_COMMAND */
     /* As RECORD_CHUNK, for a deferred query: a large step, or a query that waits for its turn or for a reader (H9).
-     * The query's tag is in the type, from bit RECORD_TAG_SHIFT on. The first such record takes the oldest open query out of the FIFO order,
-     * so a later RECORD_QUERIED answers the next query. An empty chunk does nothing else. */
+     * The query's tag is in the type, from bit RECORD_TAG_SHIFT on. The first such record takes the oldest open query
+     * out of the FIFO order, so a later RECORD_QUERIED answers the next query. An empty chunk does nothing else. */
     RECORD_DEFERRED_CHUNK,
     RECORD_DEFERRED_END, /* the last chunk, the whole reply, or an error */
     RECORD_MAPPED_ENTRY, /* the offset of an entry in data.mdb as a u64, then space for a copy of the entry */

@@ -128,7 +128,7 @@ bool runner_has_readers(const struct runner *runner);
  * lock. */
 void runner_reader_enter(struct runner *runner);
 
-/* Run the reader's query, and write the whole answer into that channel. */
+/* Run the reader's query or rehearsal, and write the whole answer into that channel. */
 void runner_reader_answer(struct runner *runner);
 
 /* Sleep until the reader has another query. false = there will be none, as for every reader that is not pinned. */

@@ -3,8 +3,8 @@
  * Owns: the open queries, in the node's own memory. The machine's process gets copies and answers them in order. So no
  * tag passes through memory that the machine can overwrite, and a new process can be asked again.
  * A "deferred" query leaves that order, because it waits for its turn, has a large response, or runs in a reader (H9).
- * Only then does the process name a tag, which must be that of the oldest open query or of a deferred one. The query's bytes are
- * released, so it fails if the process exits. */
+ * Only then does the process name a tag, which must be that of the oldest open query or of a deferred one. The query's
+ * bytes are released, so it fails if the process exits. */
 #include <string.h>
 
 #include "server/node/apply/children.h"
