@@ -54,8 +54,10 @@ static void pacer_queue_remove(struct pacer_waiter *waiter)
 
 /* Put a flow and its client into their parents' queues, or take them out, after any change to them. A group that was
  * interrupted in its turn returns to the head. */
-static void pacer_requeue(struct pacer_group *flow)
+static inline void pacer_requeue(struct pacer_group *flow)
 {
+    if (flow->queue_length == 0 && flow->parent->queue_length == 0) return;
+
     for (struct pacer_group *group = flow; group->parent != NULL; group = group->parent) {
         const bool is_ready = group->queue_length > 0 && pacer_group_has_space(group);
         const bool is_queued = group->place.group != NULL;
@@ -95,7 +97,8 @@ static void pacer_resize_window(const struct pacer *pacer, struct pacer_group *g
     group->window = (uint32_t)MIN(window, pacer->options.window_max);
 }
 
-/* Add the time since the last answer, and keep only about one horizon of the past before that. */
+/* Add the time since the last answer, and keep only about one horizon of the past before that. An old peak is
+ * forgotten. */
 static void pacer_count_time(const struct pacer *pacer, struct pacer_group *group, uint64_t now_ns)
 {
     if (group->busy_ns > pacer->horizon_ns) {
@@ -103,6 +106,8 @@ static void pacer_count_time(const struct pacer *pacer, struct pacer_group *grou
         group->cost_ns = group->cost_ns / (group->busy_ns / 1024) * (pacer->horizon_ns / 1024);
         group->busy_ns = pacer->horizon_ns;
     }
+
+    if (now_ns - group->peak_ns > PACER_PEAK_NS) group->peak = 0;
 
     group->latest_answers = 0;
     group->latest_ns = now_ns - group->counted_ns;
@@ -199,19 +204,22 @@ void pacer_finish(struct pacer *pacer, struct pacer_group *flow, uint64_t bytes,
     const uint64_t answer = is_answered ? PACER_ANSWER : 0;
 
     for (struct pacer_group *group = flow; group != NULL; group = group->parent) {
-        if (now_ns != group->counted_ns) pacer_count_time(pacer, group, now_ns);
+        const bool is_later = now_ns != group->counted_ns;
+        if (is_later) pacer_count_time(pacer, group, now_ns);
         group->cost_ns += cost_ns;
         group->answers += answer;
         group->latest_answers += answer;
 
-        if (group->pending >= group->peak || now_ns - group->peak_ns > PACER_PEAK_NS) {
+        if (group->pending >= group->peak) {
             group->peak = group->pending;
             group->peak_ns = now_ns;
         }
 
         group->pending--;
         group->pending_bytes -= bytes;
-        pacer_resize_window(pacer, group);
+
+        /* Further answers at the same time can only widen the window, so most of them need no division. */
+        if (is_later || group->window < PACER_GROWTH * group->peak) pacer_resize_window(pacer, group);
     }
 
     pacer_requeue(flow);

@@ -101,7 +101,8 @@ void failures_judge_cancelled(const struct call *call)
 static void failures_describe(struct api *api, const struct failing_client *client)
 {
     char *fact = api->failures.fact;
-    snprintf(fact, sizeof api->failures.fact, "this node fails %.0f %% of the calls of client %s, most recently %s: %s",
+    snprintf(fact, sizeof api->failures.fact,
+             "this node does not serve %.0f %% of the calls of client %s, most recently %s: %s",
              100 * client->failed / client->calls, client->name, client->method, client->why);
 
     const struct quota *busiest = quotas_busiest(&api->quotas);

@@ -435,8 +435,8 @@ static void crl_old(bool on)
 
 static void calls_fail(bool on)
 {
-    static const struct node_owner_warning warning = {PROBLEM_CALLS_REJECTED, "this node fails 60 % of the calls",
-                                                      NULL};
+    static const struct node_owner_warning warning = {PROBLEM_CALLS_REJECTED,
+                                                      "this node does not serve 60 % of the calls", NULL};
     cluster_owner_warns(cluster, follower, on ? &warning : NULL);
 }
 
