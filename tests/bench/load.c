@@ -226,9 +226,11 @@ static struct grpc_client_call *call_start(struct connection *connection, const 
 
 static void flight_start(struct flight *flight, uint64_t due_ns)
 {
-    /* A flight stays with its stream, so that no session exceeds its window. */
+    /* A flight stays with its stream, so that no session exceeds its window. Under overload, it stays with its
+     * connection, so that none exceeds its limit of calls. */
     uint64_t number = started++;
-    uint64_t turn = mode == MODE_BATCH ? (uint64_t)(flight - flights) : number + number / calling_count;
+    uint64_t turn =
+        mode == MODE_BATCH || deadline_ms > 0 ? (uint64_t)(flight - flights) : number + number / calling_count;
     struct connection *connection = &connections[turn % calling_count];
     *flight = (struct flight){.began_ns = deadline_ms > 0 ? now_ns() : due_ns, .is_awaited = true};
     struct grpc_client_call *call = connection->stream;

@@ -56,7 +56,7 @@ class Benchmarks(Case):
 
     def test_overload_measures_goodput_and_draws_it(self):
         picture = pathlib.Path(self.directory, "overload.svg")
-        options = "--only 10ms,queries,kv,polite --factors 2 --seconds 1"
+        options = "--only 10ms,queries,kv,polite,batches --factors 2 --seconds 1"
         out = self.bench("overload", options, "--plot", picture, "--dir", self.directory)
         self.check_rows(out, "commands of 10 ms", "queries", "kv")
         self.assertIn("queries of 2 ms", picture.read_text())
