@@ -12,6 +12,7 @@ lib_kit = static_library(
   'replay/tables.c',
   'testing/calls.c',
   'testing/delays.c',
+  'testing/extremes.c',
   'testing/limits.c',
   'testing/lint.c',
   'testing/probes.c',

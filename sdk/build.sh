@@ -145,6 +145,13 @@ includes_sql() {
         { [ ! -f "$work/lockstep/sql.h" ] && grep -Iq '^#include <lockstep/sql\.h>' -- "$@"; }
 }
 
+# A newer protoc accepts editions, but the protobuf library of a node does not.
+check_proto_syntax() {
+    if grep -Eq "^[^/*[{]*\<edition[[:space:]]*=[[:space:]]*[\"']" -- "$1"; then
+        refuse "$1 uses a protobuf edition, which nodes cannot read;" 'write syntax = "proto3"; instead'
+    fi
+}
+
 # filter_descriptors FILTER - cli/kit/descriptor_filter.h lists the filters.
 filter_descriptors() { "$work/sdk/lockstep" --descriptor-filter "$1" <"$work/descriptors"; }
 
@@ -311,6 +318,7 @@ languages=c count=100 # all objects have three digits, so *.o has the order of t
 for source; do
     [ -f "$source" ] || refuse "there is no file $source"
     languages="$languages $(language_of "$source")"
+    case $source in *.proto) check_proto_syntax "$source" ;; esac
 done
 case $1 in *.a) refuse "$1 is a library; name the source that defines the state machine first" ;; esac
 

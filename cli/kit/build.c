@@ -129,6 +129,26 @@ static bool build_describe(const char *path, struct plugin_file *ret, char *why,
     return is_loaded;
 }
 
+/* protoc may accept more than the protobuf library with which nodes and the kit read a service's descriptors. */
+static int build_check_descriptors(const struct cli *cli, const char *folder)
+{
+    char path[PATH_BYTES], why[TRANSCODE_WHY_BYTES];
+    struct version_file set;
+    snprintf(path, sizeof path, "%s/descriptors", folder);
+    if (plugin_read(path, &set, why, sizeof why) != 0) return EXIT_OK; /* there is no service */
+
+    /* A build does not need the module, and its absence says nothing about the descriptors. */
+    struct transcoder *transcoder = NULL;
+    const struct slice descriptors = slice_of_bytes(set.bytes, set.count);
+    const int rc = transcode_module_load(why) != NULL ? json_process_module.open(descriptors, &transcoder, why) : 0;
+    json_process_module.close(transcoder);
+    free(set.bytes);
+    if (rc != LOCKSTEP_EINVAL) return EXIT_OK;
+
+    return BUILD_FAIL(cli, EXIT_USAGE, "nodes cannot read the .proto files: %s; use only proto2 or proto3, no edition",
+                      why);
+}
+
 /* Check the result as a node would, and put the result into its place. */
 static int build_install(const struct cli *cli, const char *folder, const char *out)
 {
@@ -185,6 +205,7 @@ static int machine_build_run(struct cli *cli)
 
     int code = build_unpack(cli, folder);
     if (code == EXIT_OK) code = build_compile(cli, folder);
+    if (code == EXIT_OK) code = build_check_descriptors(cli, folder);
     if (code == EXIT_OK) code = build_install(cli, folder, out);
 
     cluster_remove(folder);

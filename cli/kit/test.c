@@ -12,6 +12,7 @@
 #include <sys/random.h>
 #include <unistd.h>
 
+#include "kit/testing/extremes.h"
 #include "kit/testing/calls.h"
 #include "cli/kit/check.h"
 #include "kit/harness/debugger.h"
@@ -32,14 +33,14 @@ enum {
 enum { REFUSED_PERCENT_NOTED = 80 }; /* a good script also has many rejections, often more than half */
 #define SKIP_NAMES                                                                                                     \
     "pointers, queries, timers, responses, faults, addresses, cycles, processes, invariant, batches, snapshots, "      \
-    "quota, order, limits, delays, upgrade, answers, symbols"
+    "quota, order, limits, delays, upgrade, answers, symbols, extremes"
 
 struct machine_test {
     const struct cli *cli;
     struct machine_under_test machine, old;
     uint64_t seed, rounds, length, simulations;
     uint32_t wanted, wanted_old; /* a bit for each probe, by the version that is recorded for it */
-    bool skips_symbols;
+    bool skips_symbols, skips_extremes;
     struct random random;
     struct buffer patterns, script;
 
@@ -71,11 +72,12 @@ static int test_choose_probes(struct machine_test *test)
         /* The first probe cannot be skipped: a crash ends the recording. */
         for (unsigned i = 1; probes[i].name != NULL; i++)
             if (slice_is(name, probes[i].name)) named |= 1u << i;
-        if (named == 0 && !slice_is(name, "symbols"))
+        if (named == 0 && !slice_is(name, "symbols") && !slice_is(name, "extremes"))
             return cli_fail(cli, EXIT_USAGE, "--skip", "choose from " SKIP_NAMES, "'%.*s' cannot be skipped",
                             SLICE_SHOWN(name));
 
-        test->skips_symbols |= named == 0;
+        test->skips_symbols |= slice_is(name, "symbols");
+        test->skips_extremes |= slice_is(name, "extremes");
         test->machine.has_intended_faults |= slice_is(name, "faults");
         test->machine.info.has_invariant &= !slice_is(name, "invariant"); /* for all probes */
         skipped |= named;
@@ -196,6 +198,9 @@ static void test_record(struct machine_test *test, const struct machine_under_te
         script_follow(&test->script, &test->patterns, &test->random);
     else
         script_draw(&test->script, recorded, &test->patterns, &test->random, length);
+
+    /* The first round runs the file as it is. */
+    if (round > 0 && !test->skips_extremes) script_add_extremes(&test->script, recorded);
 
     /* The first random round always runs to its end, in case a deep state lies beyond many rejections. */
     if (has_file && !keeps_order && round > 1)
