@@ -65,7 +65,7 @@ struct grpc_call {
     bool is_interleaved; /* frames are interleaved with those of other calls */
 
     /* Findings from the request's headers, evaluated by request_complete(). */
-    bool is_post, is_grpc, timeout_bad, path_long, has_key, has_bad_header;
+    bool is_post, is_grpc, timeout_bad, path_long, has_key, has_traceparent, has_bad_header;
     bool delivered; /* the owner has received a message */
     uint8_t path_bytes, encoding_bytes, key_bytes;
     uint8_t seconds; /* how long the current message has been incomplete */
@@ -76,6 +76,7 @@ struct grpc_call {
     char path[PATH_BYTES_MAX];
     char encoding[ENCODING_BYTES_MAX];
     char key[GRPC_KEY_BYTES_MAX];
+    char traceparent[GRPC_TRACEPARENT_BYTES];
 };
 
 /* The frame that is being received. The client's preface counts as a payload, and so does a run of frames that
@@ -304,6 +305,11 @@ static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame
     case 7:
         if (slice_equals(name, slice_of(":method"))) call->is_post = slice_equals(value, slice_of("POST"));
         return 0;
+    case 11:
+        if (!slice_equals(name, slice_of("traceparent"))) break;
+        call->has_traceparent = value_count >= sizeof call->traceparent;
+        if (call->has_traceparent) memcpy(call->traceparent, value.data, sizeof call->traceparent);
+        return 0;
     case 12:
         if (slice_equals(name, slice_of("content-type")))
             call->is_grpc = content_type_is_grpc(value);
@@ -353,6 +359,7 @@ static void request_complete(struct grpc_call *call)
     } else {
         struct grpc_request request = {.path = {call->path, call->path_bytes}, .timeout_ns = call->timeout_ns};
         if (call->has_key) request.idempotency_key = (struct slice){call->key, call->key_bytes};
+        if (call->has_traceparent) request.traceparent = (struct slice){call->traceparent, sizeof call->traceparent};
         if (call->stream.metadata != NULL) {
             request.pairs = call->stream.metadata->pair;
             request.pair_count = call->stream.metadata->count;

@@ -27,6 +27,8 @@ struct grpc_call;
 
 enum { GRPC_CONN_BYTES = 512 << 10, GRPC_CALL_BYTES = 4096, GRPC_MESSAGE_SECONDS_MAX = 60, GRPC_KEY_BYTES_MAX = 128 };
 
+enum { GRPC_TRACEPARENT_BYTES = 55 };
+
 struct grpc_conn_limits {
     uint32_t calls_max;       /* open calls at a time; further calls are refused with RST_STREAM(REFUSED_STREAM) */
     size_t message_bytes_max; /* a longer request ends its call with RESOURCE_EXHAUSTED */
@@ -47,6 +49,7 @@ struct grpc_request {
     size_t pair_count;
     /* The metadata "idempotency-key". `at` is NULL if there is none. Empty if the key is too long or came twice. */
     struct slice idempotency_key;
+    struct slice traceparent; /* the beginning of that metadata, unchecked; empty if there is none */
 };
 
 struct grpc_conn_ops {

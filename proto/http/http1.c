@@ -73,7 +73,7 @@ struct http1_message {
     struct http1_reader *reader;
     int status; /* as http1_read() returns it */
     struct http1_request request;
-    struct slice target, value, values[HEADERS];
+    struct slice target, value, values[HEADERS], traceparent;
     char name[24]; /* of the current header; longer than any known name */
     size_t name_bytes;
     bool has_head;
@@ -155,6 +155,9 @@ static int http1_on_header(llhttp_t *parser)
     const struct slice name = {message->name, message->name_bytes};
     if (name.size == 0) return http1_refuse(message, 400, "a header has no name");
     message->name_bytes = 0;
+
+    /* This header is only logged, so a duplicate does no harm. */
+    if (!message->has_head && http1_word_equals(name, "traceparent")) message->traceparent = message->value;
 
     for (unsigned i = 0; i < HEADERS; i++) {
         if (!http1_word_equals(name, http1_headers[i].name)) continue;
@@ -270,6 +273,7 @@ static int http1_on_head(llhttp_t *parser)
         .grpc_timeout = http1_value(message, HEADER_TIMEOUT),
         .last_event_id = http1_value(message, HEADER_LAST_EVENT_ID),
         .cluster_id = http1_value(message, HEADER_CLUSTER_ID),
+        .traceparent = message->traceparent,
         .has_origin = message->values[HEADER_ORIGIN].data != NULL,
         .refuses_to_wait = http1_word_equals(message->values[HEADER_WAIT], "no"),
         .key_is_brief = http1_word_equals(message->values[HEADER_KEY_MINUTES], "1"),

@@ -98,7 +98,10 @@ static void on_proposed(void *api, uint64_t tag, const struct reply *outcome)
     if (work->call != NULL && work->call->method == &method_service_call)
         service_call_expect(work->call, (uint32_t)tag);
     struct call *call = work_conclude(api, tag);
-    if (call != NULL) call->method->applied(call, outcome);
+    if (call == NULL) return;
+
+    if (call->trace != NULL) call_trace_answer(call, outcome);
+    call->method->applied(call, outcome);
 }
 
 static void on_queried(void *api, uint64_t tag, const struct reply *answer)
@@ -109,7 +112,10 @@ static void on_queried(void *api, uint64_t tag, const struct reply *answer)
     }
 
     struct call *call = work_conclude(api, tag);
-    if (call != NULL) call->method->queried(call, answer);
+    if (call == NULL) return;
+
+    if (call->trace != NULL) call_trace_answer(call, answer);
+    call->method->queried(call, answer);
 }
 
 static void on_query_chunk(void *api, uint64_t tag, const struct reply *answer)

@@ -34,6 +34,7 @@ lib_api = static_library(
   'calls/rehearsals.c',
   'calls/retry.c',
   'calls/turns.c',
+  'calls/trace.c',
   'calls/work.c',
   'grpc/admin.c',
   'grpc/backup.c',

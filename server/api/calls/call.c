@@ -123,6 +123,7 @@ static void call_release(struct call *call, enum grpc_status status)
 {
     struct api *api = call->connection->api;
     if (call->counts != NULL) call->counts->ends[status]++;
+    if (call->trace != NULL) call_trace_end(call, status);
     if (call->method->end != NULL) call->method->end(call);
     if (call->work != WORK_NONE) work_abandon(api, call->work);
     if (call->rehearsal.state == REHEARSAL_RUNNING) work_abandon(api, call->rehearsal.work);

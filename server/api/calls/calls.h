@@ -104,6 +104,7 @@ struct call {
     struct retry retry;
     struct rehearsal rehearsal;
     struct audit_entry audit;
+    struct call_trace *trace;     /* NULL: the client has sent no traceparent */
     struct method_counts *counts; /* NULL: the call is not counted by its method */
     struct watcher *watcher;      /* of a watch; or of a call that sleeps until an event */
     union {                       /* the method's part */
@@ -264,6 +265,14 @@ void work_free(struct api *api, uint32_t work);
 
 /* Free the work of a unary call. Returns the call that waits for the answer; NULL: the call has ended. */
 struct call *work_conclude(struct api *api, uint64_t work);
+
+/* ---- trace.c ---- */
+
+/* Set call->trace, unless the header is malformed or memory is short. */
+void call_trace_begin(struct call *call, struct slice parent);
+/* These two need call->trace. The second frees it, and logs the call if it has faulted or was slow. */
+void call_trace_answer(struct call *call, const struct reply *reply);
+void call_trace_end(struct call *call, enum grpc_status status);
 
 /* turns.c: admission control. */
 enum { TURN_LATER = 1 };

@@ -224,6 +224,7 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
     struct call *call = call_begin_checked(&first, request);
     if (call == NULL || !call_admit(call) || !call_take_key(call, request->idempotency_key)) return;
 
+    if (request->traceparent.size > 0) call_trace_begin(call, request->traceparent);
     if (route.method == &method_service_call) service_call_open(call, request->path, route.of_service);
     if (route.typed != NULL && !method_call_open(call, pb_method_kind(route.typed), request->idempotency_key))
         call_fail_quota(call, QUOTA_MEMORY);

@@ -469,6 +469,7 @@ struct call *http_call_call_open(struct http_call *http_call, const struct http1
     const struct grpc_pair cluster = {slice_of("lockstep-cluster-id"), http->cluster_id};
     struct grpc_request request = {.path = slice_of(path),
                                    .idempotency_key = http->idempotency_key,
+                                   .traceparent = http->traceparent,
                                    .pairs = &cluster,
                                    .pair_count = http->cluster_id.data != NULL ? 1 : 0};
 

@@ -295,6 +295,9 @@ struct api {
 
     struct arena unpack;
     struct api_counters counters;
+    struct {
+        uint64_t second, lines; /* that calls/trace.c has logged in this second */
+    } traces;
     struct method_counts *method_counts[API_COUNTED_METHODS_MAX]; /* a hash table; NULL: the slot is free */
     struct node_status status;                                    /* scratch memory, because the struct is large */
 
