@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine_calls.c - `lockstep machine calls`: a node's calls by method, its latest faults and its slow calls.
+/* machine_calls.c - `lockstep machine calls`: a node's calls by method, its slow calls, and the latest faults.
  * Thread: main. */
 #include <inttypes.h>
 #include <string.h>
@@ -8,6 +8,8 @@
 #include "base/text.h"
 #include "cli/common/admin.h"
 #include "cli/common/output.h"
+
+#define ADDRESS_CHARACTERS "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.:[]-"
 
 static void machine_calls_print_methods(const Lockstep__V1__Calls *calls)
 {
@@ -34,12 +36,30 @@ static void machine_calls_print_methods(const Lockstep__V1__Calls *calls)
     if (shown < calls->n_methods) printf("and %zu more; -o json lists all\n", calls->n_methods - shown);
 }
 
-static void machine_calls_print_call(const Lockstep__V1__ListedCall *call)
+/* Another member may have a later snapshot, so the command names this node. */
+static void machine_calls_print_replay(const Lockstep__V1__OverviewResponse *overview, uint64_t position)
+{
+    printf("  To run it again: lockstep machine replay");
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        /* The command is pasted into a shell, so leave out an address with any unusual character. */
+        const char *client = overview->nodes[i]->client;
+        const bool is_plain = client[strspn(client, ADDRESS_CHARACTERS)] == 0;
+        if (is_plain && strcmp(overview->nodes[i]->name, overview->node) == 0) printf(" %s", client);
+    }
+
+    if (overview->application != NULL && overview->application->shard != NULL)
+        printf(" --shard %" PRIu64, (uint64_t)overview->application->shard->number);
+    printf(" --before %" PRIu64 "\n", position);
+}
+
+static void machine_calls_print_call(const Lockstep__V1__OverviewResponse *overview,
+                                     const Lockstep__V1__ListedCall *call)
 {
     const bool is_query = strcmp(call->kind, "query") == 0;
     printf("%s  %s %s, %s position %" PRIu64, text_write_time(call->time_ms * 1000000, 3).text, call->kind,
            call->method, is_query ? "after" : "at", call->position);
     if (call->last_position > call->position) printf(" to %" PRIu64, call->last_position);
+    if (call->node[0] != 0) printf(", on %s", call->node);
     if (call->count > 1) printf(", %s times", show_count(call->count));
     if (call->spent_us > 0) printf(", took %s", show_duration(call->spent_us * 1000));
     printf("\n");
@@ -48,13 +68,18 @@ static void machine_calls_print_call(const Lockstep__V1__ListedCall *call)
         const struct slice line = slice_split(&rest, '\n');
         printf("  %.*s\n", (int)line.size, line.data);
     }
+
+    if (call->replayable)
+        machine_calls_print_replay(overview, call->position);
+    else if (!is_query)
+        printf("  Only the directory of a running 'lockstep backup follow' can replay it.\n");
 }
 
 static void machine_calls_print(const void *response)
 {
     const Lockstep__V1__OverviewResponse *overview = response;
     const Lockstep__V1__Calls *calls = overview->calls;
-    if (calls == NULL || calls->n_methods == 0) {
+    if (calls == NULL || calls->n_methods + calls->n_faults == 0) {
         printf("%s has run no calls since it started\n", overview->node);
         return;
     }
@@ -64,21 +89,27 @@ static void machine_calls_print(const void *response)
 
     if (calls->n_faults > 0)
         printf("\nLatest faults%s:\n", calls->has_texts ? "" : " (their texts need the permissions read and operate)");
-    for (size_t i = 0; i < calls->n_faults; i++) machine_calls_print_call(calls->faults[i]);
+    for (size_t i = 0; i < calls->n_faults; i++) machine_calls_print_call(overview, calls->faults[i]);
 
     if (calls->n_slow > 0) printf("\nLatest slow calls:\n");
-    for (size_t i = 0; i < calls->n_slow; i++) machine_calls_print_call(calls->slow[i]);
+    for (size_t i = 0; i < calls->n_slow; i++) machine_calls_print_call(overview, calls->slow[i]);
+}
 
-    if (calls->n_faults + calls->n_slow > 0)
-        printf("\nTo run a command or a timer again: lockstep machine replay --before POSITION\n"
-               "After a crash or an upgrade, that needs the directory of 'lockstep backup follow'.\n");
+/* Source lines take a moment to resolve. A steady flow of new faults must not delay the output for long. */
+static bool machine_calls_is_resolving(const void *response)
+{
+    enum { WAITS_MAX = 40 };
+    static unsigned waits;
+    const Lockstep__V1__Calls *calls = ((const Lockstep__V1__OverviewResponse *)response)->calls;
+
+    return calls != NULL && calls->resolving && calls->has_texts && waits++ < WAITS_MAX;
 }
 
 static int machine_calls_run(struct cli *cli)
 {
     Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     request.calls = true;
-    return admin_call(cli, RPC_OVERVIEW, &request.base, machine_calls_print);
+    return admin_call_until_done(cli, RPC_OVERVIEW, &request.base, machine_calls_is_resolving, machine_calls_print);
 }
 
 const struct command command_machine_calls = {
@@ -86,10 +117,10 @@ const struct command command_machine_calls = {
     .group = HELP_GROUP_TROUBLESHOOT,
     .text = "show calls by method, the latest faults, and slow calls",
     .details = "Shows what one node's state machine has run since the node started. Every node runs all commands and "
-               "timers, but only its own queries; select a node with --to.\n"
+               "timers, but only its own queries; select a node with --to. The faults are those of all nodes.\n"
                "A fault is an exception, a crash or a hang, and is listed with its stack trace. A call is slow if it "
-               "takes 50 ms or more. Pass a listed position to 'lockstep machine replay --before' to inspect the "
-               "command and the state before it.\n",
+               "takes 50 ms or more. The 'lockstep machine replay' line below a call shows the command and the "
+               "state before it.\n",
     .talks = true,
     .takes_shard = true,
     .run = machine_calls_run,

@@ -113,6 +113,7 @@ __attribute__((cold)) static void profile_report(struct runner *runner, enum rec
     } else {
         record.position = first;
         record.last_position = runner->board->call_position;
+        record.index = runner->run.command.index;
         record.time_ns = runner->run.command.time_ns;
     }
 

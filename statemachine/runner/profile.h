@@ -48,6 +48,7 @@ struct profile_record {
     uint64_t row;
     /* The command; for a query, the last command before it. The two differ if commands were timed together. */
     log_position position, last_position;
+    raft_index index;                        /* of the command's log entry; 0 = a query or a crash */
     uint64_t time_ns;                        /* the command's log time; 0 = a query */
     uint64_t spent_ns;                       /* only of a slow call */
     uint32_t backtrace[BACKTRACE_CALLS_MAX]; /* of an exception or a reader's crash: the offsets of struct backtrace */

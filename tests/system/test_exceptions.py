@@ -1,10 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """docs/exceptions.md: an exception costs one call, and only the operator sees its text and its source line."""
 
+import json
 import pathlib
+import re
 import shutil
+import urllib.error
+import urllib.request
 
 from harness import settings
+from harness.api import CALL_SECONDS, pb
 from harness.case import full_length_only, main
 from test_languages import LanguageCase
 from test_machine import machines_of, metric_lines
@@ -74,15 +79,46 @@ class Exceptions(ThrowingCase):
         self.assertEqual(self.failure("throwing.so", "memory")["probe"], "crashes")
 
     def test_the_replay_of_an_exception_stops_gdb_at_the_throw(self):
-        node = self.start("throwing.so")
-        position = self.json("propose", "library", code=5)["position"]
-        shown = self.machine(f"replay {node.client_endpoint} --before {position} --gdb", "continue\nbacktrace\nquit\n")
+        self.start("throwing.so")
+        self.lockstep("propose", "library", code=5)
+        offered = re.search("lockstep machine (replay .*)", self.lockstep("machine", "calls"))[1]
+        shown = self.machine(f"{offered} --gdb", "continue\nbacktrace\nquit\n")
         self.assertRegex(shown, rf"#\d+ .* check .*{place('stoi')}")
+
+    def test_every_node_lists_the_fault_of_a_query(self):
+        self.nodes = self.cluster(nodes=2, machine=str(self.folder / "throwing.so"))
+        leader = self.nodes.start().settled()
+        (follower,) = self.nodes.followers(leader)
+        self.lockstep("query", "secret", "--consistency", "local", to=leader.client_endpoint, code=5)
+
+        listed = rf"query query, after position \d+, on {leader.name}\n.*the secret\n.*{place('the secret')}"
+        self.wait(lambda: re.search(listed, self.lockstep("machine", "calls", to=follower.client_endpoint)))
+
+    def test_a_faulted_or_slow_call_is_logged_with_its_traceparent(self):
+        node = self.start("throwing.so")
+        parents = {word: f"00-{i:032x}-{i:016x}-01" for i, word in enumerate(("secret", "spin", "number"), 1)}
+        for word in "secret", "spin":
+            node.client.lockstep.Propose(
+                pb.ProposeRequest(command=word.encode()), CALL_SECONDS, [("traceparent", parents[word])]
+            )
+        for parent in "forged " * 10, parents["number"]:
+            request = urllib.request.Request(
+                f"http://{node.client_endpoint}/v1/query", b"number", {"traceparent": parent}
+            )
+            self.assertRaises(urllib.error.HTTPError, urllib.request.urlopen, request, timeout=CALL_SECONDS)
+
+        self.wait(lambda: parents["number"] in node.output.read_text())
+        logged = re.findall(
+            r"(\w+) call: method=\S+ position=[1-9]\d* took=\d+ms traceparent=(.*)", node.output.read_text()
+        )
+        self.assertEqual(logged, list(zip(("faulted", "slow", "faulted"), parents.values(), strict=True)))
 
     def test_a_label_of_a_metric_may_be_any_text(self):
         node = self.start("throwing.so")
         node.write(b"label")
         self.assertIn('lockstep_app_sent{type="bulk-mail \\"\\\\\\né"} 3', metric_lines(node))
+        (shown,) = json.loads(node.get("/status.json?since=0")[1])["machine_metrics"]
+        self.assertEqual(shown, {"name": "sent", "type": 'bulk-mail "\\\né', "value": 3})
 
     def test_a_profiler_finds_the_file_of_an_unconfined_state_machine(self):
         node = self.start("throwing.so", sections={"runner": {"confinement": "off"}})
@@ -101,6 +137,55 @@ class Exceptions(ThrowingCase):
         load = f"lockstep propose spin --to {node.client_endpoint}"
         self.shell(f"perf record -q -o perf.data -e cpu-clock:u -p {machines_of(node)[0]} -- {load}")
         self.assertRegex(self.shell("perf report -i perf.data --stdio --sort dso,symbol"), r"\.so +\[\.\] check")
+
+
+class Extremes(LanguageCase):
+    """tasks.cpp has one mistake in each method, which only an unusual request reaches."""
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        for name in "tasks.cpp", "tasks.proto":
+            shutil.copy(SOURCE.with_name(name), cls.folder)
+        cls.shell("lockstep machine build tasks.cpp tasks.proto --flags='-O0 -g0'")
+
+    def search(self, method, code, flags=""):
+        line = method + ' {"task":{"name":"a","due":"2025-01-02T00:00:00Z","shares":2,"tags":["x"]}}'
+        return json.loads(self.machine(f"test tasks.so - --seed 1 -o json {flags}", line, code)).get("failure")
+
+    def test_each_kind_of_extreme_value_is_tried(self):
+        for method, probe, text in (
+            ("Date", "faults", "overflow"),
+            ("Zero", "faults", "no shares"),
+            ("Negative", "faults", "length_error"),
+            ("Absent", "faults", "no date"),
+            ("Long", "faults", "too long"),
+            ("Repeated", "faults", "twice"),
+        ):
+            with self.subTest(method):
+                failure = self.search(method, 1)
+                self.assertEqual((failure["probe"], len(failure["lines"])), (probe, 1))
+                self.assertIn(text, failure["text"])
+        self.assertIsNone(self.search("Date", 0, "--rounds 4 --skip extremes"))
+
+    def test_a_map_is_filled_and_only_pack_orders_it(self):
+        self.assertEqual(self.diagnostics("tasks.so").get("any"), "warning")
+        self.assertEqual(self.search("PackFrom", 1)["probe"], "processes")
+        self.assertIsNone(self.search("Pack", 0, "--rounds 2"))
+
+    def test_a_proto_file_that_nodes_cannot_read_does_not_build(self):
+        (self.folder / "new.proto").write_text('edition = "2023";\nmessage A {}\n')
+        self.assertIn("new.proto uses a protobuf edition", self.shell("lockstep machine build tasks.cpp new.proto", 2))
+
+        # This stands in for a newer protoc, which has found an edition in an import.
+        (self.folder / "a.c").write_text("int a;")
+        (self.folder / "set").write_bytes(b"\n\x13\n\x07a.protob\x08editions")
+        (self.folder / "protoc").write_text(
+            "#!/bin/sh\nfor a; do case $a in --descriptor_set_out=*) cp set ${a#*=};; esac; done\n"
+        )
+        (self.folder / "protoc").chmod(0o755)
+        shown = self.shell("PATH=$PWD:$PATH lockstep machine build a.c tasks.proto", 2)
+        self.assertRegex(shown, "nodes cannot read the .proto files: a.proto")
 
 
 if __name__ == "__main__":

@@ -406,6 +406,7 @@ class Calls(PageCase):
         self.open(node)
         view = self.see(lambda view: view.faults and "crash.c:6" in view.faults[0], "crash")
         self.assertEqual(view.methods["refund command"], "0 0 1")
+        self.assertNotIn("lockstep machine replay", view.faults[0])  # a snapshot follows a crash
 
     def test_the_text_of_a_fault_is_only_for_those_who_may_see_raw_state(self):  # F13
         cluster = self.cluster(name="post", nodes=1, machine=self.build_source("post", FAULTING))
@@ -449,12 +450,14 @@ class Calls(PageCase):
         answer["history"]["stalled_us"][-1] = 250_000
         answer["application"]["backfills"] = [{"name": "orders", "done": 400, "total": 1000, "stopped": False}]
         call = {"method": "apply", "kind": "command", "time_ms": answer["time_ms"], "count": 1, "text": ""}
-        answer["calls"]["slow"] = [{**call, "position": 7, "last_position": 9, "spent_us": 80_000}]
+        answer["calls"]["slow"] = [{**call, "position": 7, "last_position": 9, "spent_us": 80_000, "replayable": True}]
+        answer["machine_metrics"] = [{"name": "sent_total", "type": "bulk-mail", "value": 1234}]
 
         self.open(node, answer)
         view = self.see(lambda view: "Write stalls 250 ms" in view.captions, "state-on-disk")
         self.assertRegex(view.text, r"Backfill of orders\s+400 of 1,000 rows")
         self.assertRegex(view.text, r"80 ms\s+for positions 7 to 9\s+lockstep machine replay \S+ --before 7")
+        self.assertRegex(view.text, r"sent_total bulk-mail\s+1,234")
 
 
 if __name__ == "__main__":

@@ -51,6 +51,11 @@ struct view_calls {
     struct view_call_list faults, slow;
 };
 
+struct view_metrics {
+    struct metric values[METRICS_MAX];
+    Lockstep__V1__MachineMetric messages[METRICS_MAX], *list[METRICS_MAX];
+};
+
 /* A response, and all that it points to. */
 struct view {
     struct api *api;
@@ -71,7 +76,10 @@ struct view {
     char hex[1 + 3 * RAFT_MEMBERS_MAX][VIEW_HEX_BYTES]; /* the cluster's id; each node's id and two hashes */
     unsigned hex_count;
     struct view_calls calls;
-    struct view_application application; /* must be last: it is large, so view_fill() does not zero it */
+
+    /* These must be last: they are large, so view_fill() does not zero them. */
+    struct view_application application;
+    struct view_metrics metrics;
 };
 
 /* --- values --- */
@@ -605,6 +613,9 @@ static Lockstep__V1__ListedCall **view_listed_calls(const struct view *view, con
         to->last_position = from->record.last_position;
         to->count = from->count;
         to->spent_us = from->record.spent_ns / 1000;
+        to->replayable = from->record.index > view->overview->calls->snapshot_index;
+        if (from->method->key.kind == PROFILE_QUERY)
+            to->node = from->node[0] != 0 ? response_text(from->node) : view->response.node;
         if (view->calls.message.has_texts) to->text = response_text(from->text);
 
         /* Prefer the log time, because a replica that catches up runs commands long after their clients. */
@@ -637,11 +648,29 @@ static void view_profile(struct view *view, struct connection *reader)
     lockstep__v1__calls__init(to);
     to->has_texts = reader != NULL && view_grant_fault_texts(reader, &profile->faulted);
 
+    to->resolving = profile->is_resolving;
+
     view_methods(&view->calls, profile);
     to->n_faults = profile->faulted.count;
     to->faults = view_listed_calls(view, &profile->faulted, &view->calls.faults);
     to->n_slow = profile->slow.count;
     to->slow = view_listed_calls(view, &profile->slow, &view->calls.slow);
+}
+
+static void view_machine_metrics(struct view *view)
+{
+    struct view_metrics *metrics = &view->metrics;
+    view->response.machine_metrics = metrics->list;
+    view->response.n_machine_metrics = node_machine_metrics(view->api->node, metrics->values);
+
+    for (size_t i = 0; i < view->response.n_machine_metrics; i++) {
+        Lockstep__V1__MachineMetric *to = &metrics->messages[i];
+        metrics->list[i] = to;
+        lockstep__v1__machine_metric__init(to);
+        to->name = metrics->values[i].key.name;
+        to->type = metrics->values[i].key.type;
+        to->value = metrics->values[i].value;
+    }
 }
 
 /* Build the whole response in *ret. The history, the clients and the calls are included only on request. Without a
@@ -669,6 +698,7 @@ static void view_fill(struct api *api, const Lockstep__V1__OverviewRequest *requ
     if (request->history) view_history(ret, request->since);
     if (request->clients) view_clients(ret);
     if (request->calls) view_profile(ret, reader);
+    if (request->calls) view_machine_metrics(ret);
 }
 
 /* --- entry points --- */

@@ -488,7 +488,15 @@ function replayCommand(position) {
   return [...words, `--before ${position}`].filter(isShown).join(' ');
 }
 
-function callItem({ method, kind, position, last_position, time_ms, count: times, text, spent_us }) {
+function replayHint({ kind, node, position, replayable }) {
+  if (kind === 'query') return span('soft right', `on ${node}, after position ${position}`);
+  if (replayable) return span('right', html('code', {}, replayCommand(position)));
+
+  return span('soft right', `at position ${position}; only a continuous backup can replay it`);
+}
+
+function callItem(call) {
+  const { method, kind, position, last_position, time_ms, count: times, text, spent_us } = call;
   const [message, ...frames] = text.split('\n');
   return html(
     'li',
@@ -501,9 +509,7 @@ function callItem({ method, kind, position, last_position, time_ms, count: times
       times > 1 && span('', `${count(times)} times`),
       spent_us > 0 && span('warn', microseconds(spent_us)),
       last_position > position && span('soft', `for positions ${position} to ${last_position}`),
-      kind === 'query'
-        ? span('soft right', `after position ${position}`)
-        : span('right', html('code', {}, replayCommand(position))),
+      replayHint(call),
     ),
     text &&
       html(
@@ -525,12 +531,23 @@ function drawCallList(id, title, note, calls) {
   update(byId(id), html('header', {}, html('h2', {}, title), span('soft', note)), html('ol', {}, calls.map(callItem)));
 }
 
+function drawMachineMetrics(metrics) {
+  if (metrics.length === 0) return update(byId('metrics'));
+
+  const metricRow = ({ name, type, value }) =>
+    html('tr', {}, html('th', { scope: 'row' }, html('b', {}, name), ' ', span('soft', type)), cell('', count(value)));
+  update(
+    byId('metrics'),
+    html('header', {}, html('h2', {}, 'Metrics'), span('soft', `Set by the state machine on ${overview.node}`)),
+    html('div', {}, table(['Metric', 'Value'], metrics.map(metricRow))),
+  );
+}
+
 function drawCalls({ methods, faults, slow, has_texts }) {
-  const replayNote = 'After a crash or an upgrade, replay from a continuous backup';
   const withheld = ['Their texts need the permissions read and operate: ', html('code', {}, 'lockstep machine calls')];
 
   drawMethods(methods);
-  drawCallList('faults', 'Latest faults', has_texts ? replayNote : withheld, faults);
+  drawCallList('faults', 'Latest faults', has_texts ? 'On all nodes' : withheld, faults);
   drawCallList('slow', 'Slow calls', '50 ms or more', slow);
 }
 
@@ -1349,6 +1366,7 @@ function onAnswer(answer) {
   drawCharts();
   drawEvents();
   drawCalls(answer.calls);
+  drawMachineMetrics(answer.machine_metrics);
 }
 
 // Tolerate brief failures. After that, keep the last data on screen, marked as stale, with links to the other

@@ -633,9 +633,10 @@ const struct problem_kind problem_kinds[] = {
                 "previous one. Rejections do not count. For queries, the problem names the node that has run them.",
             .by_itself = "A call that faults is undone, and its client gets an error. The problem ends after a minute "
                          "without a fault, or when another version takes over.",
-            .to_do = "`lockstep machine calls` and the dashboard list the faults with their source lines and log "
-                     "positions. Reproduce one with `lockstep machine replay --before POSITION`, and deploy a fix with "
-                     "`lockstep machine upgrade`.",
+            .to_do =
+                "`lockstep machine calls` and the dashboard list the faults with their source lines and log "
+                "positions. Reproduce one with the `lockstep machine replay` command next to it, and deploy a fix with "
+                "`lockstep machine upgrade`.",
         },
     [PROBLEM_CALLS_REJECTED] =
         {

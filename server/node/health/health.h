@@ -164,6 +164,8 @@ const struct overview *node_overview_read(struct health *health, const struct no
 const struct call_profile *node_profile_collect(struct health *health);
 /* Call this before the child that answers clients is closed. is_blamed: as child_is_blamed(). */
 void node_profile_end_child(struct health *health, bool is_blamed);
+/* List the fault of a query that another member has run. */
+void node_profile_fault_message(struct health *health, const struct transport_message *message);
 /* Whether faults of commands and timers are a problem of the cluster. If so, *ret has the fact. */
 bool node_commands_keep_faulting(const struct health *health, struct problem_text *ret);
 

@@ -3,7 +3,9 @@
  * Thread: loop. Owns: the struct call_profile.
  *
  * Only the child that answers clients is counted. Its table and records are read a few times per second, and once
- * more before it is closed, so commands cost the loop nothing. All of that is untrusted input (X1). */
+ * more before it is closed, so commands cost the loop nothing. All of that is untrusted input (X1).
+ *
+ * Every node runs all commands, but only its own queries. So it tells the other members about the faults of those. */
 #include "server/node/health/profile.h"
 
 #include <stdio.h>
@@ -21,6 +23,14 @@ enum { STREAK_FAULTS_MIN = 5 };
 #define STREAK_PAUSE_NS (60000 * NODE_MS)
 
 enum { COLLECTED_RECORDS_MAX = 4096 }; /* more than the mailbox holds; a child may refill it while the node reads */
+
+/* The head of a MESSAGE_FAULT. The text follows, with its frames. */
+struct fault_message {
+    uint64_t position, count;
+    char method[128];
+};
+static_assert(sizeof(struct fault_message) == 144, "the size on the wire");
+enum { FAULT_MESSAGE_LEVEL = 600 };
 
 struct fault_streak {
     uint64_t faults, last_ns;
@@ -152,7 +162,7 @@ static bool listed_call_has_same_place(const struct listed_call *a, const struct
 static bool listed_call_equals(const struct listed_call *a, const struct listed_call *b)
 {
     return a->reason_bytes == b->reason_bytes && memcmp(a->text, b->text, a->reason_bytes) == 0 &&
-           listed_call_has_same_place(a, b);
+           strcmp(a->node, b->node) == 0 && listed_call_has_same_place(a, b);
 }
 
 /* Put a call first. It replaces an equal fault, or else the oldest call of a method or a list that is full. */
@@ -166,7 +176,7 @@ static void latest_calls_add(struct latest_calls *list, struct listed_call *call
         of_method++;
 
         const bool is_equal = call->text[0] != 0 && listed_call_equals(&list->of[i], call);
-        if (is_equal) call->count += list->of[i].count;
+        if (is_equal && call->node[0] == 0) call->count += list->of[i].count; /* another member sends its total */
         if (is_equal || of_method == LISTED_CALLS_PER_METHOD_MAX) {
             replaced = i;
             break;
@@ -227,6 +237,7 @@ static void profile_take_record(struct health *health, const struct mailbox_reco
 static void profile_add_frames(struct health *health)
 {
     struct latest_calls *list = &health->profile->view.faulted;
+    health->profile->view.is_resolving = false;
     if (health->env.backtrace_find == NULL) return;
 
     for (struct listed_call *call = list->of; call < list->of + list->count; call++) {
@@ -234,11 +245,67 @@ static void profile_add_frames(struct health *health)
 
         const struct frames *frames =
             health->env.backtrace_find(health->env.context, health->options.data_directory, &call->backtrace);
+        health->profile->view.is_resolving |= frames == NULL;
         if (frames == NULL) continue;
 
         frames_append(frames, FRAMES_INDENTED, call->text, sizeof call->text);
         call->has_frames = true;
     }
+}
+
+/* --- the queries of other members --- */
+
+static void profile_send_fault(struct health *health, const struct listed_call *call)
+{
+    struct fault_message head = {.position = call->record.position, .count = call->count};
+    memcpy(head.method, call->method->key.name, strnlen(call->method->key.name, sizeof head.method));
+
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (peer != health->options.self && node_peer_at(&health->replication, peer)->kind == NODE_PEER_MEMBER)
+            (void)node_send(&health->replication, peer, MESSAGE_FAULT, &head, sizeof head, (const uint8_t *)call->text,
+                            strlen(call->text));
+}
+
+/* Send each fault once, the oldest first. A member that is away misses it. */
+static void profile_share_faults(struct health *health)
+{
+    struct call_profile *view = &health->profile->view;
+
+    for (size_t i = view->faulted.count; i-- > 0;) {
+        struct listed_call *call = &view->faulted.of[i];
+        const bool awaits_frames = view->is_resolving && call->backtrace.offsets[0] != 0 && !call->has_frames;
+        if (call->is_shared || call->method->key.kind != PROFILE_QUERY || awaits_frames) continue;
+
+        /* An older member would count the message as malformed. */
+        call->is_shared = true;
+        if (node_format_level(&health->replication) >= FAULT_MESSAGE_LEVEL) profile_send_fault(health, call);
+    }
+}
+
+void node_profile_fault_message(struct health *health, const struct transport_message *message)
+{
+    struct call_profile *view = &health->profile->view;
+    struct profile_key key = {.kind = PROFILE_QUERY};
+    struct fault_message head = {0};
+    static_assert(sizeof key.name > sizeof head.method, "the name stays terminated");
+
+    /* A short message leaves the name empty, which is invalid. */
+    if (message->body_bytes >= sizeof head) memcpy(&head, message->body, sizeof head);
+    memcpy(key.name, head.method, sizeof head.method);
+
+    struct listed_call call = {.method = profile_find_method(view, key),
+                               .record = {.position = head.position, .last_position = head.position},
+                               .seen_ns = health->now_ns,
+                               .count = head.count,
+                               .is_shared = true};
+    if (call.method == NULL) {
+        health->counters.frames_refused++;
+        return;
+    }
+
+    snprintf(call.node, sizeof call.node, "%s", health->options.members[message->peer].name);
+    listed_call_set_text(&call, message->body + sizeof head, message->body_bytes - sizeof head);
+    latest_calls_add(&view->faulted, &call);
 }
 
 /* --- the module --- */
@@ -260,6 +327,11 @@ const struct call_profile *node_profile_collect(struct health *health)
     }
 
     profile_add_frames(health);
+    if (node_is_operational(health)) {
+        profile_share_faults(health);
+        health->profile->view.snapshot_index = node_snapshot_index(&health->apply);
+    }
+
     health->profile->view.collected_ns = health->now_ns;
     return &health->profile->view;
 }

@@ -5,6 +5,7 @@
 
 #include "statemachine/runner/profile.h"
 #include "storage/configuration.h"
+#include "storage/directory/identity.h"
 
 enum {
     LISTED_CALLS_MAX = 20,
@@ -28,9 +29,11 @@ struct listed_call {
     uint64_t count;   /* of faults with this method and text; the other fields describe the latest */
     /* UTF-8 without control characters other than newlines. It may quote the state, so it needs a permission (F13). */
     char text[PROFILE_TEXT_BYTES_MAX];
-    size_t reason_bytes;        /* of the text without the frames */
-    struct backtrace backtrace; /* of a crash or an exception */
-    bool has_frames;            /* the text ends with the backtrace */
+    size_t reason_bytes;                /* of the text without the frames */
+    struct backtrace backtrace;         /* of a crash or an exception */
+    char node[IDENTITY_NAME_BYTES_MAX]; /* the member that has run this query; "" = this node */
+    bool is_shared;                     /* the other members have been told */
+    bool has_frames;                    /* the text ends with the backtrace */
 };
 
 struct latest_calls {
@@ -41,6 +44,8 @@ struct latest_calls {
 struct call_profile {
     uint64_t collected_ns;                /* on the node's clock */
     uint64_t queries, rejections, faults; /* of all methods */
+    raft_index snapshot_index;            /* a replay of this node reaches only later entries */
+    bool is_resolving;                    /* a listed fault is about to get its frames */
     size_t method_count;
     struct profiled_method methods[PROFILE_METHODS_MAX]; /* some may have no calls */
     struct latest_calls faulted, slow;
