@@ -23,6 +23,7 @@
 #include "cli/client/input.h"
 #include "cli/common/cli.h"
 #include "cli/common/entity_text.h"
+#include "clients/c/call.h"
 
 enum { OPERATOR, NO_SESSION, KEY, WHOLE, LINES, BINARY };
 static const struct cli_flag flags[] = {
@@ -414,10 +415,12 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
 
     /* Proposals point into the requests, so the buffer must not grow later. */
     if (buffer_claim(&lines.requests, LINES_REQUESTS_BYTES) == NULL ||
-        lockstep_stream_open(client, &options, &stream) != 0)
+        lockstep_stream_open(client, &options, &stream) != 0) {
         rc = cli_fail(cli, EXIT_FAILED, "propose", "", "out of memory");
-    else
+    } else {
+        stream_renew_deadlines_on_progress(stream);
         rc = lines_loop(&lines, stream);
+    }
     lockstep_stream_close(stream);
     show_progress_end(&lines.shown_ns);
     if (lines.input_code != EXIT_OK && rc != EXIT_UNKNOWN) rc = lines.input_code;

@@ -64,6 +64,9 @@ void client_work_for(struct lockstep_client *client, const char *name);
 /* Apply the deadline of a single-shard watch to every response instead of only the first. */
 void watch_end_in_silence(struct lockstep_watch *watch);
 
+/* Restart the deadlines of a stream's messages with each answer, so that a backlog may take longer than one deadline. */
+void stream_renew_deadlines_on_progress(struct lockstep_stream *stream);
+
 /* Request the shard map unless it was fetched recently. Returns the current map, or NULL if there is none yet. */
 const struct shard_map *client_refresh_map(struct lockstep_client *client);
 

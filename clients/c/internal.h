@@ -303,6 +303,7 @@ struct lockstep_stream {
     uint32_t pause_ms;
     uint32_t backoff_ms; /* the last pause after a rejection by a busy node; 0 = a message was answered since */
 
+    bool renews_deadlines; /* see stream_renew_deadlines_on_progress() */
     bool in_session;
     struct client_session session;
     void (*refused)(struct lockstep_stream *stream, int error, const char *text); /* OpenSession has failed */

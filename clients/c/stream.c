@@ -69,6 +69,11 @@ fail:
     return rc;
 }
 
+void stream_renew_deadlines_on_progress(struct lockstep_stream *stream)
+{
+    stream->renews_deadlines = true;
+}
+
 /* Return the nth unanswered message, where 0 is the oldest. */
 static struct stream_message *message_at(struct lockstep_stream *stream, uint32_t nth)
 {
@@ -486,6 +491,11 @@ static void stream_answer(void *owner, struct endpoint *from, const uint8_t *byt
     }
 
     stream->backoff_ms = 0;
+    if (stream->renews_deadlines) {
+        const uint64_t deadline_ns = client_now_ns() + stream->options.deadline_ms * CLIENT_MS_NS;
+        for (uint32_t i = 0; i < stream->message_count; i++) message_at(stream, i)->deadline_ns = deadline_ns;
+    }
+
     if (stream->in_session && gone)
         session_gone(stream, &message);
     else if (stream->in_session)

@@ -280,6 +280,7 @@ static struct routed_substream *routed_find_substream(struct routed_stream *rout
         return NULL;
     }
 
+    substream->stream->renews_deadlines = routed->stream->renews_deadlines;
     routed->substream_count++;
     routed->substreams = substream;
     return substream;

@@ -736,6 +736,21 @@ TEST(a_stream_that_is_denied_while_it_looks_for_the_leader_leaves_its_messages_u
     lockstep_stream_close(t.stream);
 }
 
+TEST(an_answer_renews_the_deadlines_of_a_bulk_loads_later_messages)
+{
+    struct stream_test t;
+    stream_open(&t, 60000);
+    stream_renew_deadlines_on_progress(t.stream);
+    send_two(&t, 0, "echo f1", "full 2"); /* the back-off makes time pass */
+    send_two(&t, 1, "echo f2", "hang f3");
+    const struct stream_message *later = &t.stream->messages[1];
+    const uint64_t first_deadline_ns = later->deadline_ns;
+
+    POLL_UNTIL(client, t.next_tag == 1);
+    ck_assert_uint_gt(later->deadline_ns, first_deadline_ns);
+    lockstep_stream_close(t.stream);
+}
+
 TEST(a_stream_backs_off_while_the_node_is_busy)
 {
     struct stream_test t;
