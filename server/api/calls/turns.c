@@ -11,8 +11,9 @@
 #include "proto/api/methods.h"
 #include "server/api/calls/calls.h"
 
-/* A client that batches with `lockstep-wait: no` may have given each command its own deadline. */
-#define TURN_BATCH_WAIT_NS_MAX (500 * (uint64_t)API_MS)
+/* A client that batches with `lockstep-wait: no` may have given each command its own deadline, and needs time
+ * to retry the rejected ones. */
+#define TURN_BATCH_WAIT_NS_MAX (250 * (uint64_t)API_MS)
 
 struct pacer_options turns_options(const struct api *api)
 {

@@ -144,7 +144,7 @@ TEST(batch_that_does_not_wait_is_cut_off_without_a_gap)
               ENCODED((struct pb_propose_stream_request){PB_ITEMS(commands, 3)}), 0, METADATA("lockstep-wait", "no"));
 
     /* Errors do not count as answers. They leave a window of one, so only the first command gets a turn. */
-    rig_wait(&rig, 400);
+    rig_wait(&rig, 200);
     answer(FIRST_WINDOW, LOCKSTEP_EINVAL);
     rig_wait(&rig, 600);
     answer(1, 0);
