@@ -216,6 +216,7 @@ static const struct setting settings[] = {
     {"testing.memory", KIND_BYTES, FIELD(memory_limit_bytes), MIB, 64 * TIB, NULL, NULL},
     {"testing.sessions", KIND_COUNT, FIELD(node.sessions.sessions_max), 1, SESSIONS_MAX, "65536", NULL},
     {"testing.session_expiry", KIND_DURATION, FIELD(node.sessions.expiry_ns), 100 * MS, 86400000 * MS, "60s", NULL},
+    {"testing.window", KIND_COUNT, FIELD(window_min), 1, 65536, "1", NULL},
     {"testing.keys", KIND_COUNT, FIELD(node.sessions.keys_max), 1, KEYS_MAX, "1048576", NULL},
     {"data", KIND_TEXT, FIELD(node.data_directory), 0, 0, NULL,
      "The node's data directory. The default is $STATE_DIRECTORY, which the systemd unit sets.", .is_of_node = true},

@@ -61,6 +61,7 @@ struct server_options {
     uint32_t grpc_message_bytes_max;
     uint32_t connections_max;
     uint32_t client_quota_percent;
+    uint32_t window_min;   /* as in api_options */
     uint64_t busy_poll_ns; /* see busy_poll.h; 0 = off */
     bool shared_memory;    /* peers on this host may read this node's ring */
     struct server_origins origins;

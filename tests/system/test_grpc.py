@@ -472,7 +472,7 @@ class Conformance(SharedCase):
 class WithoutQuorum(Case):
     def test_commands_in_flight_are_unknown_and_later_ones_are_refused_when_the_quorum_is_gone(self):
         """With the followers paused, the leader appends commands until its ring is full, and then steps down."""
-        cluster = self.cluster(ring=8 << 20)
+        cluster = self.cluster(ring=8 << 20, sections={"testing": {"window": 64}})  # or the commands would wait
         leader = cluster.start_steady()
         leader.write(b"put k v")
         for node in cluster.followers(leader):

@@ -404,7 +404,8 @@ class FaultyCommands(SharedFaulty):
 
     def propose_entries(self, *entries):
         """Returns the results, from a node that has a state of 24 MiB. Each entry is a list of commands."""
-        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=self.sections))
+        sections = {**self.sections, "testing": {"window": 64}}  # admission control would split the entries
+        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=sections))
         node = self.nodes.settled()
         node.write(b"grow 24")
 

@@ -17,6 +17,7 @@ class HungryCase(MachineCase):
     def start(self, keys, wrapper=(), **runner):
         """Start one node, and give each key a value of 1 MiB."""
         sections = {"runner": runner, "storage": {"memtable": "2MiB", "snapshot_work": "1h"}}
+        sections["testing"] = {"window": 1024}  # admission control would split a large entry
         self.nodes = self.cluster(nodes=1, machine="./hungry.so", ring=8 * MIB, sections=sections)
         self.nodes.machine_may_fail = True
         self.nodes["n1"].wrapper = wrapper
