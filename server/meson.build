@@ -36,6 +36,7 @@ lib_server = static_library(
   'member_reload.c',
   'memory_plan.c',
   'notify.c',
+  'oom_guard.c',
   'options.c',
   'processes.c',
   'relay_process.c',

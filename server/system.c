@@ -74,20 +74,24 @@ static uint64_t cgroup_limit_read(const char *mounts, const struct cgroup_limit 
     return bytes;
 }
 
-/* The lowest limit of the group and its ancestors. */
-static uint64_t cgroup_limit_find(const char *mounts, const struct cgroup_limit *limit, const char *path)
+/* A container may have only a subtree mounted. Drop the leading directories that lie outside. */
+static const char *cgroup_path_visible(const char *mounts, const char *controller, const char *path)
 {
-    /* A container may have only a subtree mounted. Drop the leading directories that lie outside. */
     for (; *path != 0; path = strchrnul(path + 1, '/')) {
-        FILE *processes = cgroup_file_open(mounts, limit->controller, path, "cgroup.procs");
+        FILE *processes = cgroup_file_open(mounts, controller, path, "cgroup.procs");
         if (processes == NULL) continue;
         (void)fclose(processes);
         break;
     }
+    return path;
+}
 
+/* The lowest limit of the group and its ancestors. */
+static uint64_t cgroup_limit_find(const char *mounts, const struct cgroup_limit *limit, const char *path)
+{
     char group[PATH_MAX] = "";
     uint64_t lowest = UINT64_MAX;
-    text_append(group, sizeof group, "%s/", path);
+    text_append(group, sizeof group, "%s/", cgroup_path_visible(mounts, limit->controller, path));
 
     /* Walk up to the root by removing one path component at a time. */
     for (char *end; (end = strrchr(group, '/')) != NULL;) {
@@ -134,6 +138,36 @@ bool system_cgroup_has_cpu_quota(const char *membership, const char *mounts)
 {
     const size_t count = sizeof cgroup_cpu_limits / sizeof *cgroup_cpu_limits;
     return cgroup_limits_lowest(membership, mounts, cgroup_cpu_limits, count) != UINT64_MAX;
+}
+
+bool system_cgroup_kills_group(const char *membership, const char *mounts, char *ret_directory, size_t capacity)
+{
+    static const struct cgroup_limit max = {"", "memory.max", ""}, oom_group = {"", "memory.oom.group", ""};
+    static const char version_2[] = "0::";
+    char line[PATH_MAX], group[PATH_MAX] = "";
+    FILE *file = fopen(membership, "re");
+    if (file == NULL) return false;
+
+    while (fgets(line, sizeof line, file) != NULL) {
+        line[strcspn(line, "\n")] = 0;
+        if (strncmp(line, version_2, strlen(version_2)) == 0)
+            text_append(group, sizeof group, "%s/", cgroup_path_visible(mounts, "", line + strlen(version_2)));
+    }
+    (void)fclose(file);
+
+    /* Of equal limits, the ancestor's is reached first. */
+    bool kills_group = false;
+    uint64_t lowest = UINT64_MAX;
+    for (char *end; (end = strrchr(group, '/')) != NULL;) {
+        *end = 0;
+        kills_group |= cgroup_limit_read(mounts, &oom_group, group) == 1;
+
+        const uint64_t bytes = cgroup_limit_read(mounts, &max, group);
+        if (bytes > lowest) continue;
+        lowest = bytes;
+        text_format(ret_directory, capacity, "%s%s", mounts, group);
+    }
+    return kills_group && lowest != UINT64_MAX;
 }
 
 uint64_t system_memory_bytes(void)

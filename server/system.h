@@ -5,6 +5,7 @@
 #define LOCKSTEP_SERVER_SYSTEM_H
 
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
 enum { SYSTEM_TEXT_BYTES_MAX = 65536 };
@@ -22,5 +23,9 @@ uint64_t system_cgroup_bytes(const char *membership, const char *mounts);
 
 /* Whether any of those cgroups limits the CPU time. The arguments are the same. */
 bool system_cgroup_has_cpu_quota(const char *membership, const char *mounts);
+
+/* Whether the process has a memory limit at which the kernel kills its whole cgroup (memory.oom.group).
+ * ret_directory  the cgroup that sets this limit */
+bool system_cgroup_kills_group(const char *membership, const char *mounts, char *ret_directory, size_t capacity);
 
 #endif

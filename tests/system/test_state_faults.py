@@ -78,6 +78,15 @@ class Cgroups(HungryCase):
         self.check_large_entry_is_applied(node, 400)
         self.check_runaway_is_skipped(node)
 
+    def test_the_node_kills_a_runaway_command_where_the_kernel_would_kill_the_node_too(self):
+        """The cgroup consists of ordinary files, so only the node enforces its limit."""
+        files = f"touch cgroup.procs; echo {256 * MIB} >memory.max; echo 1 >memory.oom.group"
+        node = self.start(
+            0, privileges.with_mounts(f"mount -t tmpfs none /sys/fs/cgroup && (cd /sys/fs/cgroup; {files})")
+        )
+        self.check_runaway_is_skipped(node)
+        self.assertIn("this node has killed the state machine", node.tail(1000))
+
     def test_a_cold_scan_outlasts_the_call_timeout(self):
         node = self.start(32, call_timeout="1s")
         self.wait(lambda: metric(node, "memtable_bytes") < 2 * MIB)

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-foreach name : ['busy_poll', 'memory', 'options', 'threads']
+foreach name : ['busy_poll', 'memory', 'oom_guard', 'options', 'threads']
   test(
     'server_' + name,
     executable(
       'test_server_' + name,
       'test_' + name + '.c',
-      dependencies: [dep_server, name in ['busy_poll', 'threads'] ? dep_unit_threads : dep_unit],
+      dependencies: [dep_server, name in ['busy_poll', 'oom_guard', 'threads'] ? dep_unit_threads : dep_unit],
       link_args: name == 'threads' ? '-Wl,--wrap=nanosleep' : [],
     ),
     suite: 'unit',

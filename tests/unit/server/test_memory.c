@@ -54,6 +54,31 @@ TEST_LOOP(lowest_cgroup_limit_is_found, 0, sizeof layouts / sizeof *layouts)
     unit_folder_remove(root);
 }
 
+TEST(cgroup_that_is_killed_as_a_whole_is_found)
+{
+    char root[] = "cgroups-XXXXXX", membership[64], found[64];
+    ck_assert_ptr_nonnull(mkdtemp(root));
+    snprintf(membership, sizeof membership, "%s/self", root);
+    layout_file_write(root, "self", "5:cpu:/\n0::/pod/container\n");
+    layout_file_write(root, "pod/container/cgroup.procs", "");
+    layout_file_write(root, "pod/container/memory.max", "max\n");
+    layout_file_write(root, "pod/container/memory.oom.group", "1\n");
+    layout_file_write(root, "pod/memory.oom.group", "0\n");
+    ck_assert(!system_cgroup_kills_group(membership, root, found, sizeof found));
+
+    layout_file_write(root, "pod/memory.max", "500\n");
+    ck_assert(system_cgroup_kills_group(membership, root, found, sizeof found));
+    ck_assert_str_eq(found + strlen(root), "/pod");
+
+    layout_file_write(root, "pod/container/memory.max", "400\n");
+    ck_assert(system_cgroup_kills_group(membership, root, found, sizeof found));
+    ck_assert_str_eq(found + strlen(root), "/pod/container");
+
+    layout_file_write(root, "pod/container/memory.oom.group", "0\n");
+    ck_assert(!system_cgroup_kills_group(membership, root, found, sizeof found));
+    unit_folder_remove(root);
+}
+
 static const struct {
     const char *membership, *file, *unlimited, *limited;
 } quotas[] = {
