@@ -73,7 +73,8 @@ class Rendered(Case):
 
     def test_a_node_accepts_its_file_with_the_certificate_that_cert_manager_would_make(self):
         objects, folder = self.render("certificates.mode=cert-manager"), pathlib.Path(self.directory)
-        asked = objects["StatefulSet", "demo"]["spec"]["template"]["spec"]["volumes"][-1]["csi"]["volumeAttributes"]
+        volumes = objects["StatefulSet", "demo"]["spec"]["template"]["spec"]["volumes"]
+        (asked,) = (volume["csi"]["volumeAttributes"] for volume in volumes if "csi" in volume)
         self.assertIn(("Issuer", asked["csi.cert-manager.io/issuer-name"]), objects)
         hosts = asked["csi.cert-manager.io/dns-names"].replace("${POD_NAME}", "demo-1").split(",")
         made = Issuer(folder).issue("tls", *(f"DNS:{host}" for host in hosts))
@@ -118,6 +119,19 @@ class Rendered(Case):
             if container["image"] == TAG:
                 self.assertIn(PLATFORM["extraEnv"][0], container["env"])
                 self.assertIn(PLATFORM["extraVolumeMounts"][0], container["volumeMounts"])
+                for path in ("/tmp", "/var/tmp"):
+                    self.assertIn({"name": "lockstep-tmp", "mountPath": path}, container["volumeMounts"])
+        self.assertIn({"name": "lockstep-tmp", "emptyDir": {}}, pod["volumes"])
+
+    def test_a_volume_of_the_user_replaces_a_temporary_directory(self):
+        objects = self.render("nodes=3", {"extraVolumeMounts": [{"name": "large", "mountPath": "/var/tmp/"}]})
+        mounts = objects["Deployment", "demo-ops"]["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]
+        self.assertEqual([mount["name"] for mount in mounts if mount["mountPath"].startswith("/var/tmp")], ["large"])
+
+    def test_nodes_listen_on_both_address_families_by_default(self):
+        self.assertIn("'[::]:7501'", str(self.render("nodes=3")))
+        self.assertNotIn("0.0.0.0", str(self.render("nodes=3")))
+        self.assertNotIn("[::]", str(self.render("listenHost=0.0.0.0")))
 
     def test_every_object_and_every_pod_gets_the_values_of_a_platform_team(self):
         labels, annotations = {"team": "shop", "cost-center": "12345678"}, PLATFORM["commonAnnotations"]

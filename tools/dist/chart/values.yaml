@@ -24,6 +24,7 @@ tolerations: []
 gracePeriodSeconds: 3600 # a pod that the cluster cannot spare waits so long before it is killed
 minReadySeconds: 30 # a rollout waits after each pod, until the name service's caches have forgotten that pod's old address
 settings: "" # more tables for lockstep.toml, such as "[raft]\nelection_timeout = '1s'"
+listenHost: "[::]" # accepts IPv6 and IPv4; write 0.0.0.0 if the hosts' kernels have no IPv6 (ipv6.disable=1)
 allowHosts: [] # more names for plaintext HTTP, such as that of an Ingress for the dashboard
 logFormat: text # of the nodes; json writes one object for each line
 

@@ -90,6 +90,22 @@ image: {{ .Values.image | quote }}
 securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
 {{- end }}
 
+{{/* The mounts that each of the chart's containers has. The root file system is read-only, so the temporary directories are a
+     volume, unless the user mounts another one there. Argument: the root. */}}
+{{- define "lockstep.mounts" -}}
+{{ $taken := list }}{{ range .Values.extraVolumeMounts }}{{ $taken = append $taken (clean .mountPath) }}{{ end -}}
+{{ range list "/tmp" "/var/tmp" }}{{ if not (has . $taken) }}
+- {name: lockstep-tmp, mountPath: {{ . }}}
+{{- end }}{{ end }}
+{{- include "lockstep.extra" .Values.extraVolumeMounts }}
+{{- end }}
+
+{{/* The volumes for those mounts. Argument: the root. */}}
+{{- define "lockstep.volumes" }}
+- {name: lockstep-tmp, emptyDir: {}}
+{{- include "lockstep.extra" .Values.extraVolumes }}
+{{- end }}
+
 {{/* The volume with rclone.conf. */}}
 {{- define "lockstep.rclone" -}}
 {name: rclone, secret: {secretName: {{ .Values.backup.offsite.secret | quote }}, defaultMode: 0440}}
@@ -121,7 +137,7 @@ volumeMounts:
 - {name: backup, mountPath: /backup, readOnly: true}
 - {name: rclone, mountPath: /etc/rclone, readOnly: true}
 - {name: offsite, mountPath: /offsite}
-{{- include "lockstep.extra" .Values.extraVolumeMounts }}
+{{- include "lockstep.mounts" . }}
 {{- end }}
 
 {{/* The template of a client's pod. Keys: root, component, client, shard, command; claim, which is mounted at /backup; restart, only in a Job. */}}
@@ -159,7 +175,7 @@ spec:
     {{- if .claim }}
     - {name: backup, mountPath: /backup}
     {{- end }}
-    {{- include "lockstep.extra" .root.Values.extraVolumeMounts | indent 4 }}
+    {{- include "lockstep.mounts" .root | indent 4 }}
   {{- if $hasOffsite }}
   - {{ include "lockstep.offsite" .root | indent 4 | trim }}
   {{- end }}
@@ -177,7 +193,7 @@ spec:
   - {{ include "lockstep.rclone" .root }}
   - {name: offsite, emptyDir: {}}
   {{- end }}
-  {{- include "lockstep.extra" .root.Values.extraVolumes | indent 2 }}
+  {{- include "lockstep.volumes" .root | indent 2 }}
 {{- end }}
 
 {{/* The spec of a claim. Argument: the values `storage` or `backup`. */}}

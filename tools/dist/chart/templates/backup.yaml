@@ -66,7 +66,7 @@ spec:
         volumeMounts:
         - {name: backup, mountPath: /backup}
         - {name: rclone, mountPath: /etc/rclone, readOnly: true}
-        {{- include "lockstep.extra" $.Values.extraVolumeMounts | indent 8 }}
+        {{- include "lockstep.mounts" $ | indent 8 }}
       {{- end }}
       containers:
       - args: [backup, restore, /backup/follow, --config, /etc/lockstep/lockstep.toml, --node, {{ $shard }}-0, --shard, "{{ with $.Values.restore.shards }}{{ index . $at }}{{ else }}{{ add1 $at }}{{ end }}"{{ if $.Values.restore.alone }}, --alone{{ end }}
@@ -80,7 +80,7 @@ spec:
         - {name: data, mountPath: /var/lib/lockstep}
         - {name: backup, mountPath: /backup, readOnly: true}
         - {name: config, mountPath: /etc/lockstep, readOnly: true}
-        {{- include "lockstep.extra" $.Values.extraVolumeMounts | indent 8 }}
+        {{- include "lockstep.mounts" $ | indent 8 }}
       volumes:
       - {name: data, persistentVolumeClaim: {claimName: data-{{ $shard }}-0}}
       {{- if $.Values.restore.offsite }}
@@ -96,5 +96,5 @@ spec:
       - {name: backup, persistentVolumeClaim: {claimName: {{ $name }}}}
       {{- end }}
       - {name: config, configMap: {name: {{ $shard }}}}
-      {{- include "lockstep.extra" $.Values.extraVolumes | indent 6 }}
+      {{- include "lockstep.volumes" $ | indent 6 }}
 {{- end }}

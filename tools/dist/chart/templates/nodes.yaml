@@ -4,6 +4,7 @@
 {{- if not (has $zoneSpread (list "preferred" "required" "none")) }}{{ fail "zoneSpread must be preferred, required or none" }}{{ end }}
 {{- $logFormat := .Values.logFormat | default "text" }}
 {{- if not (has $logFormat (list "text" "json")) }}{{ fail "logFormat must be text or json" }}{{ end }}
+{{- $listenHost := .Values.listenHost | default "[::]" }}
 {{- $hasTls := ne .Values.certificates.mode "none" }}
 {{- $hasRelay := and $hasTls (gt (int .Values.shards) 1) }}
 # For clients: leads to a node that is ready.
@@ -108,9 +109,9 @@ spec:
         resources: {{ toJson $.Values.resources }}
         env:
         - {name: LOCKSTEP_NODE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-        - {name: LOCKSTEP_LISTEN_CLIENT, value: "0.0.0.0:7401"}
-        - {name: LOCKSTEP_LISTEN_PEER, value: "0.0.0.0:7501"}
-        - {name: LOCKSTEP_LISTEN_MONITOR, value: "0.0.0.0:7601"}
+        - {name: LOCKSTEP_LISTEN_CLIENT, value: "{{ $listenHost }}:7401"}
+        - {name: LOCKSTEP_LISTEN_PEER, value: "{{ $listenHost }}:7501"}
+        - {name: LOCKSTEP_LISTEN_MONITOR, value: "{{ $listenHost }}:7601"}
         - {name: LOCKSTEP_ALLOW_HOSTS, value: {{ include "lockstep.allowHosts" $ | quote }}}
         {{- include "lockstep.extra" $.Values.extraEnv | indent 8 }}
         ports: [{name: client, containerPort: 7401}, {name: peer, containerPort: 7501}, {name: monitor, containerPort: 7601}]
@@ -127,7 +128,7 @@ spec:
         {{- if $hasRelay }}
         - {name: relay, mountPath: /etc/lockstep-relay, readOnly: true}
         {{- end }}
-        {{- include "lockstep.extra" $.Values.extraVolumeMounts | indent 8 }}
+        {{- include "lockstep.mounts" $ | indent 8 }}
       {{- include "lockstep.extra" $.Values.extraContainers | indent 6 }}
       volumes:
       - {name: config, configMap: {name: {{ $shard }}}}
@@ -150,7 +151,7 @@ spec:
             csi.cert-manager.io/duration: 168h
             csi.cert-manager.io/fs-group: "10001"
       {{- end }}
-      {{- include "lockstep.extra" $.Values.extraVolumes | indent 6 }}
+      {{- include "lockstep.volumes" $ | indent 6 }}
   volumeClaimTemplates:
   - metadata:
       name: data
