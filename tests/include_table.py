@@ -235,7 +235,12 @@ HOMES = {
         "tests/bench/baton.c",
         "tests/bench/slow_disk.c",
     ],
-    "elf.h": ["statemachine/runner/elf_file.c", "statemachine/runner/plugin.c", "kit/testing/lint.c"],
+    "elf.h": [
+        "statemachine/runner/elf_file.c",
+        "statemachine/runner/plugin.c",
+        "kit/testing/lint.c",
+        "statemachine/runtime/managed/tables/build_id.c",
+    ],
     "link.h": ["statemachine/runner/plugin.c", "kit/sim/copies.c"],
     "unwind.h": ["statemachine/runner/crash.c", "statemachine/runner/exceptions.c"],
     "check.h": ["tests/"],

@@ -286,7 +286,7 @@ def generate(binary):
 
     cpp_headers = [
         fenced((ROOT / "sdk/include/lockstep" / name).read_text().partition("\n")[2], "cpp")
-        for name in ("state.hpp", "exception.hpp")
+        for name in ("state.hpp", "table.hpp", "exception.hpp")
     ]
     sources.append(("cpp-state", "C++ API: state.hpp", "The header `<lockstep/state.hpp>`.", cpp_headers))
 

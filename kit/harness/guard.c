@@ -442,6 +442,7 @@ const struct lockstep_managed *guard_wrap(const struct lockstep_managed *definit
         .tables = LOCKSTEP_HAS(definition, tables) ? definition->tables : NULL,
         .check = LOCKSTEP_HAS(definition, check) ? definition->check : NULL,
         .catch_exceptions = LOCKSTEP_HAS(definition, catch_exceptions) ? guard_catch_exceptions : NULL,
+        .schema = LOCKSTEP_HAS(definition, schema) ? definition->schema : NULL,
     };
     return &guard.table;
 }

@@ -96,6 +96,7 @@ pub struct lockstep_state_calls {
     pub job: unsafe extern "C" fn(*mut lockstep_state, *const c_char, lockstep_bytes) -> *const c_char,
     pub report_backfill: unsafe extern "C" fn(*mut lockstep_state, *const c_char, u64, u64, bool),
     pub fault: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int,
+    pub tables: *const c_void,
 }
 
 #[repr(C)]
@@ -171,6 +172,7 @@ pub struct lockstep_managed {
     pub import_database: Option<unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int>,
     pub prefetch: Option<unsafe extern "C" fn(*mut lockstep_prefetch, lockstep_bytes)>,
     pub catch_exceptions: *const c_void,
+    pub schema: *const c_void,
 }
 
 #[repr(C)]

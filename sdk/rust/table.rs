@@ -96,6 +96,7 @@ unsafe extern "C" fn load<D: Definition>(
         import_database: None,
         prefetch: machine.prefetch.and(Some(prefetch::<D>)),
         catch_exceptions: std::ptr::null(),
+        schema: std::ptr::null(),
     };
 
     panics::install_hook();

@@ -12,6 +12,12 @@ foreach name, dependencies : bench_programs
   )
   benchmarks += get_variable('bench_' + name)
 endforeach
+benchmarks += executable(
+  'bench_shop_calls',
+  'shop_calls.c',
+  dependencies: [dep_statemachine, dep_direct, dep_one_thread],
+  build_by_default: false,
+)
 benchmarks += shared_module('count_machine', 'count_machine.c', name_prefix: '', build_by_default: false)
 benchmarks += shared_module(
   'poisoned_kv',

@@ -144,6 +144,10 @@ system_tests = {
   'status': ['status', 'RealNodes'],
   'status_output': ['status', 'FakeNode'],
   'support': ['support'],
+  'tables': ['tables', 'Upgrades'],
+  'tables_cpp': ['tables', 'Wrapper'],
+  'tables_guide': ['tutorial', 'Tables'],
+  'tables_large': ['tables', 'LargeTable'],
   'tail': ['tail', 'Following', 'Ends'],
   'tail_hostile': ['tail', 'NoEffect'],
   'tls_clients': ['tls_clients', 'Refusals', 'Renewal', 'Commands'],
@@ -177,6 +181,9 @@ extended_tests = [
   'plain_guide',
   'replay_guide',
   'service_guide',
+  'tables_cpp',
+  'tables_guide',
+  'tables_large',
   'toolchain',
 ]
 # CI runs these with ASan, at the same length, so it does not repeat them without.

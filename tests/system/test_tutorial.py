@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Follows docs/tutorial/ and docs/change-feed.md as a reader would: saves and edits the files, and runs the commands.
+"""Follows docs/tutorial/, change-feed.md and tables.md as a reader would: edits the files, and runs the commands.
 
 The paragraph before a block of code names its file last, and says what to do with it:
     "Replace", "Save"    the block is the whole file
@@ -155,6 +155,7 @@ class Reader(Case):
         else:
             self.assertTrue(attempt(), f"the page shows\n{shown}\nbut the output is\n{output}")
         say(output.rstrip())
+        return output
 
     def wait_until_ready(self, port):
         probe = ["curl", "-fs", f"127.0.0.1:{port}/readyz"]
@@ -201,7 +202,7 @@ class Tutorial(Reader):
 
     def check_permissions(self):
         """The last page says what `ops` and `shipper` may do, without showing it."""
-        self.run_command("", "lockstep machine upgrade shop-1.so", "...\nlockstep: ... that version is unknown")
+        self.run_command("", "lockstep machine upgrade shop-1.so", "... starts on n1, n2, n3 ...")
 
         curl = "curl -s --cacert tls/ca.pem --cert tls/app.pem --key tls/app.key"
         pay = f"https://{self.network.address('n1')}:7401/shop.v1.Shop/Pay"
@@ -224,6 +225,31 @@ class Tutorial(Reader):
                 self.assertEqual(without_header(file.read_text()), written, file.name)
 
         self.run_command("", "lockstep machine test shop.so shop.txt --simulate 2", "...")
+
+
+class Tables(Reader):
+    token = ""  # the last page token, for which the guide writes TOKEN
+
+    def run_command(self, host, command, shown):
+        output = super().run_command(host, command.replace("TOKEN", self.token), shown.replace("TOKEN", "..."))
+        self.token = "".join(re.findall(r'"next_page_token":"(\w+)"', output))
+
+    def use_code(self, instruction, language, code):
+        if language == "c":
+            (self.project / "plain.c").write_text(code)
+        elif language != "text":
+            super().use_code(instruction, language, code)
+
+    def test_the_guide_in_cpp_and_in_c(self):
+        self.follow(settings.SOURCE / "docs/tables.md")
+        self.run_command("", "lockstep machine replay --key user/bob", '...{"id":"bob","email":"bob@example.com",...')
+
+        # Two users with the team "t", of whom "b" is younger.
+        (self.project / "plain.txt").write_text(
+            "% 0a 01 61 1a 01 74 20 09\n% 0a 01 62 1a 01 74 20 02\n? t\n? .rows user/a\n"
+        )
+        self.run_command("", "lockstep machine build plain.c users.proto", "...")
+        self.run_command("", "lockstep machine run plain.so plain.txt", '...b a...{"id":"a","team":"t","age":9}...')
 
 
 class ChangeFeed(Reader):

@@ -12,7 +12,7 @@ case $file in
 *) flags=(-xc++ -std=gnu++20) ;;
 esac
 
-flags+=(-D_GNU_SOURCE -DLOCKSTEP_HAS_SQL -DLOCKSTEP_HAVE_ISAL -DVERSION=1)
+flags+=(-D_GNU_SOURCE -DLOCKSTEP_HAS_SQL -DLOCKSTEP_HAVE_ISAL -DVERSION=1 -DINDEX=1)
 for macro in LOCKSTEP_VERSION LOCKSTEP_MACHINES_DIRECTORY SOURCE BUILD; do flags+=("-D$macro=\"\""); done
 
 flags+=(-I. -Isdk/include -Iextensions/sql/include -idirafter /usr/share/include/llhttp)

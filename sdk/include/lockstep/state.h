@@ -122,6 +122,8 @@ struct lockstep_prefetch {
 };
 
 struct lockstep_state;
+struct lockstep_schema; /* lockstep/table.h */
+struct lockstep_table_calls;
 
 /* The functions that the inline functions below call. */
 struct lockstep_state_calls {
@@ -146,6 +148,7 @@ struct lockstep_state_calls {
     void (*report_backfill)(struct lockstep_state *state, const char *name, uint64_t done, uint64_t total,
                             bool is_running);
     int (*fault)(struct lockstep_state *state, struct lockstep_bytes why);
+    const struct lockstep_table_calls *tables;
 };
 
 /* The first argument of every call; valid until the call returns. */
@@ -237,7 +240,7 @@ struct lockstep_managed {
     /* Set this if no query reads `time_ns`. Queries then never wait for a tick that refreshes the time. */
     bool queries_ignore_time LOCKSTEP_OPTIONAL;
 
-    /* Describe the data as tables of JSON rows, for `lockstep list`, `show`, `machine replay --key` and the
+    /* Describe data outside `schema` as tables of JSON rows, for `lockstep list`, `show`, `machine replay --key` and the
      * dashboard. Call lockstep_prefix_table() or lockstep_table() once for each table. The call may only read, and
      * can be interrupted like a query. */
     int (*tables)(struct lockstep_state *state, struct lockstep_page *page) LOCKSTEP_OPTIONAL;
@@ -261,6 +264,9 @@ struct lockstep_managed {
      * else the code for the exception that it has caught. */
     int (*catch_exceptions)(struct lockstep_state *state, int (*function)(void *argument),
                             void *argument) LOCKSTEP_CATCHER;
+
+    /* The tables whose indexes lockstep maintains, and whose rows the tools show (lockstep/table.h). */
+    const struct lockstep_schema *schema LOCKSTEP_OPTIONAL;
 };
 #undef LOCKSTEP_CATCHER
 

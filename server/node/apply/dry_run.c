@@ -394,7 +394,9 @@ static bool dry_run_has_tried_way_back(struct apply *apply)
     }
     if (!child_runs(t->way_back) || dry_run_checks_rows(t->way_back)) return false;
 
-    if (t->changes_state && (t->way_back->channel.board->flags & RUNNER_LACKS_CONVERT) != 0)
+    /* With the same version text no convert() has run, so only the indexes have changed. */
+    const bool is_converted = t->changes_state && strcmp(active->text, t->candidate->version.text) != 0;
+    if (is_converted && (t->way_back->channel.board->flags & RUNNER_LACKS_CONVERT) != 0)
         DRY_RUN_NOTE(t->details.drawbacks,
                      "there may be no way back, because version %s has no convert() and would get the new map as it is",
                      active->text);

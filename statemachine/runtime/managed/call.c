@@ -64,7 +64,7 @@ void managed_call_refuse(struct managed_call *call, int code, const char *format
 
 /* Running out of memory overrides an earlier rejection, and becomes a fault. A replica with more memory could reach
  * a different result, so answering would make the replicas diverge. */
-static void managed_call_fail_no_memory(struct managed_call *call)
+void managed_call_fail_no_memory(struct managed_call *call)
 {
     call->failure = 0;
     managed_call_refuse(call, LOCKSTEP_ENOMEM, "out of memory");
@@ -209,16 +209,19 @@ static bool managed_call_is_interrupted(struct managed_call *call, const struct 
     return is_interrupted;
 }
 
-/* Implements lockstep_next(). A failed call finds no further pairs. Otherwise a query that loops until it has
+/* A failed call finds no further pairs. Otherwise a query that loops until it has
  * deleted a range would never end, because its deletions have no effect. */
-static bool managed_next(struct lockstep_state *state, struct lockstep_range *range)
+bool managed_call_next(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_range *range)
 {
-    struct managed_call *call = managed_call_of(state);
-
     /* An interrupted query still gets the first pair of each range, because the author may know that it exists. */
     if (!call->may_change && range->key.count > 0 && managed_call_is_interrupted(call, range)) return false;
 
-    return call->failure == 0 && call->map->next(call->map, MANAGED_PAIRS, range);
+    return call->failure == 0 && call->map->next(call->map, keyspace, range);
+}
+
+static bool managed_next(struct lockstep_state *state, struct lockstep_range *range)
+{
+    return managed_call_next(managed_call_of(state), MANAGED_PAIRS, range);
 }
 
 static uint64_t managed_count(struct lockstep_state *state, const struct lockstep_range *range)

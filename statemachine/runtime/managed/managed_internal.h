@@ -8,6 +8,7 @@
 #include "statemachine/host_map.h"
 #include "statemachine/runtime/background/background.h"
 #include "statemachine/runtime/managed/managed.h"
+#include "statemachine/runtime/managed/tables/tables.h"
 
 enum {
     SCRATCH_INLINE_BYTES = 64 << 10,
@@ -24,6 +25,8 @@ enum {
     MANAGED_ROW_ANSWER,  /* a job's answer that waits for free space */
     MANAGED_ROW_EVENTS,  /* a chunk of the events of convert() (MS16) */
     MANAGED_ROW_REWINDS, /* the only row has a struct rewinds, and the last key that its pass has visited */
+    MANAGED_ROW_INDEX,   /* the phase of an index (tables/catalog.c) */
+    MANAGED_ROW_ENTRY,   /* not a row: an entry of an index (tables/entries.c) */
 };
 
 /* The `owner` of a job says what the version that added the job would do with its answer. */
@@ -33,8 +36,8 @@ enum {
     JOB_IGNORED, /* its handles() says that the answer does not matter */
 };
 
-/* The keyspaces of the host's map: the author's pairs, and the system rows. */
-enum managed_keyspace { MANAGED_PAIRS, MANAGED_ROWS, MANAGED_KEYSPACES };
+/* The keyspaces of the host's map: the author's pairs, the system rows, and notes that the state's hash leaves out. */
+enum managed_keyspace { MANAGED_PAIRS, MANAGED_ROWS, MANAGED_NOTES, MANAGED_KEYSPACES };
 
 /* One run of one of the author's functions, and all that the run has done so far. */
 struct managed_call {
@@ -74,6 +77,7 @@ struct managed {
     bool has_deferred_events; /* there are rows of the type MANAGED_ROW_EVENTS */
     struct rewinds rewinds;   /* as in the row MANAGED_ROW_REWINDS */
     bool is_in_rewind_step;
+    struct table_engine tables;
 
     /* These only decide what the operator sees. */
     struct application *report; /* during the author's report(); otherwise NULL */
@@ -127,6 +131,9 @@ struct lockstep_state *managed_call_begin_query(struct managed_call *call, const
 __attribute__((format(printf, 3, 4))) void managed_call_refuse(struct managed_call *call, int code, const char *format,
                                                                ...);
 
+/* The same for a lack of memory, which overrides an earlier rejection. */
+void managed_call_fail_no_memory(struct managed_call *call);
+
 /* Keep or undo the changes (MS2). The reply stays in the call.
  * returned  the result of the author's function
  * events    takes the events if the changes are kept; NULL = drop them
@@ -138,6 +145,9 @@ int managed_call_end(struct managed_call *call, int returned, struct lockstep_re
 void managed_call_put(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_bytes key,
                       struct lockstep_bytes value);
 bool managed_call_remove(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_bytes key);
+
+/* lockstep_next() in any keyspace. */
+bool managed_call_next(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_range *range);
 
 /* Append bytes from the `events` of an earlier call. A lack of memory sets call->failure. */
 void managed_call_add_events(struct managed_call *call, struct slice bytes);

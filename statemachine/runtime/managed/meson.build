@@ -13,3 +13,4 @@ managed_sources = files(
   'snapshot.c',
   'tables.c',
 )
+subdir('tables')

@@ -66,6 +66,8 @@ int managed_check_rows(void *machine, struct runtime_check *ret)
 {
     struct managed *managed = machine;
     struct managed_call *call = &managed->call;
+    if (tables_need_check(managed)) return tables_check_rows(managed, ret);
+
     ret->is_complete = managed->definition->check == NULL;
     if (ret->is_complete) return 0;
 

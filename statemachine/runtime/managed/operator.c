@@ -87,7 +87,15 @@ static int32_t managed_drop_dead_letter(struct managed *managed, uint64_t id)
     struct dead_letter dead_letter;
     const int32_t code = dead_letter_find(&managed->background, id, &dead_letter);
     if (code == 0) dead_letter_remove_copies(&managed->background, &dead_letter, dead_letter.head.copies);
+
+    indexes_schedule(managed);
     return code;
+}
+
+static int32_t managed_resend(struct managed *managed, uint64_t id)
+{
+    int32_t code;
+    return indexes_resend(managed, id, &code) ? code : managed_resend_dead_letter(managed, id);
 }
 
 /* The SQL runtime decodes the request and encodes the response itself. */
@@ -119,7 +127,7 @@ static int32_t managed_dispatch(struct managed *managed, enum pb_kind kind, cons
     case KIND_LIST_TABLES: return managed_list_tables(managed);
     case KIND_LIST_ROWS: return managed_list_rows(managed, &request->list_rows_request);
     case KIND_FINISH: return managed_finish_job(managed, &request->finish_request);
-    case KIND_RESEND_DEAD_LETTER: return managed_resend_dead_letter(managed, request->dead_letter_id.id);
+    case KIND_RESEND_DEAD_LETTER: return managed_resend(managed, request->dead_letter_id.id);
     case KIND_DROP_DEAD_LETTER: return managed_drop_dead_letter(managed, request->drop_dead_letter_request.id);
     default: return background_serve(&managed->background, kind, request);
     }
@@ -163,6 +171,7 @@ void managed_report(void *machine, struct application *ret)
         .margin_bytes = MAX(managed->refused_bytes, MAX(average_bytes, quota_bytes / 100)),
     };
     queues_report(&managed->background, ret);
+    indexes_report(managed, ret);
 
     if (managed->definition->report == NULL) return;
 

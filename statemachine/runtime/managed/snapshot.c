@@ -48,6 +48,7 @@ int managed_snapshot_begin(void *machine, void **ret_snapshot)
                                   *managed->call.totals[MANAGED_ROWS],
                                   managed->counts,
                                   0};
+    indexes_seal(managed, &head->counts);
     head->checksum = managed_head_checksum(head);
     *ret_snapshot = head;
     return 0;
@@ -181,12 +182,22 @@ static int managed_convert_if_needed(struct managed *managed, struct lockstep_re
     return reader->tries_upgrade ? managed_check_version_text(managed, reader) : 0;
 }
 
+/* The indexes follow the writes of convert(), so they are adopted before it, and built after it. */
+static int managed_take_over(struct managed *managed, struct lockstep_reader *reader)
+{
+    const bool is_adopted = indexes_adopt(managed);
+    if (managed->call.failure < 0) return managed->call.failure;
+
+    const int rc = managed_convert_if_needed(managed, reader);
+    return rc == 0 && is_adopted ? indexes_settle(managed) : rc;
+}
+
 int managed_restore(void *machine, struct lockstep_reader *reader)
 {
     struct managed *managed = machine;
     int rc = managed_read_state(managed, reader);
     if (rc == 0) managed_rewind_restore(managed);
-    if (rc == 0) rc = managed_convert_if_needed(managed, reader);
+    if (rc == 0) rc = managed_take_over(managed, reader);
     if (rc != 0) return rc;
 
     managed->has_deferred_events = managed_rows_count(managed, MANAGED_ROW_EVENTS) > 0;

@@ -112,7 +112,10 @@ static bool managed_page_add_row(struct lockstep_page *interface, struct lockste
 static int managed_enter_tables(void *argument)
 {
     struct managed_page *page = argument;
-    return page->managed->definition->tables(&page->managed->call.interface, &page->interface);
+    const struct lockstep_managed *definition = page->managed->definition;
+
+    tables_browse(page->managed, &page->interface);
+    return LOCKSTEP_HAS(definition, tables) ? definition->tables(&page->managed->call.interface, &page->interface) : 0;
 }
 
 /* Call the author's function. As in a query, a fault is only a rejection. */
@@ -121,7 +124,6 @@ static int32_t managed_page_fill(struct managed *managed, struct managed_page *p
     struct managed_call *call = &managed->call;
     const struct lockstep_command asker = {
         .size = sizeof asker, .time_ns = managed_now_ns(managed), .client = managed->client};
-    if (!LOCKSTEP_HAS(managed->definition, tables)) return 0;
 
     page->managed = managed;
     page->interface.size = sizeof page->interface;

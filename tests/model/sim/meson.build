@@ -46,7 +46,7 @@ test(
   timeout: blocked_timeout,
 )
 # State machines that have two versions, each with its number of seeds.
-foreach name, seeds : {'backfill': '3', 'locks': '8'}
+foreach name, seeds : {'backfill': '3', 'indexes': '4', 'locks': '8'}
   builds = []
   foreach version : ['1', '2']
     builds += shared_module(

@@ -5,6 +5,8 @@ foreach name, dependencies : {
   'mailbox': dep_unit_threads,
   'managed': [dep_direct, dep_heap, dep_unit],
   'layers': [dep_sim, dep_unit, declare_dependency(link_args: '-Wl,--wrap=sstable_at')],
+  'managed_indexes': [dep_direct, dep_unit],
+  'managed_json': [dep_shapes, dep_unit],
   'managed_operator': [dep_direct, dep_unit],
   'managed_tables': [dep_direct, dep_unit],
   'memtable': [dep_heap, dep_unit, declare_dependency(link_args: '-Wl,--wrap=madvise')],

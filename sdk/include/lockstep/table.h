@@ -1,0 +1,245 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* table.h - tables and indexes for a managed state machine. C11 and C++20; table.hpp is more convenient in C++.
+ * docs/tables.md is the guide.
+ *
+ * A row is the value of the key TABLE/ID in the map, normally a protobuf message. An index is a function that returns
+ * the keys of a row. List your tables in `schema` of struct lockstep_managed. lockstep then maintains the indexes in
+ * every write, builds a new index in the background, and removes one that is no longer declared. lockstep_put() and
+ * lockstep_delete() on the key of a row maintain the indexes, too.
+ *
+ * The rules of state.h apply: arguments are copied, and results are valid until the call returns. If an operation
+ * fails, lockstep rejects the call, whatever the call returns:
+ *     ALREADY_EXISTS (6)       another row has the same key in a unique index
+ *     FAILED_PRECONDITION (9)  the index is still being built. A timer or an answer is delivered again later instead
+ *     INVALID_ARGUMENT (3)     a page token is invalid, or an id is empty
+ *     LOCKSTEP_BAD_SIZE        an id or an index key is too long
+ *     LOCKSTEP_FAULTED         a row cannot be decoded, an index function fails, or the schema lacks the table */
+#ifndef LOCKSTEP_TABLE_H
+#define LOCKSTEP_TABLE_H
+
+#include "lockstep/service.h"
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+enum {
+    LOCKSTEP_TABLES_MAX = 64,
+    LOCKSTEP_INDEXES_MAX = 16,       /* of one table */
+    LOCKSTEP_ENTRY_BYTES_MAX = 4000, /* of an index key and its row's id together */
+    LOCKSTEP_KEY_NUMBER_BYTES = 9,   /* of an encoded integer */
+};
+
+/* --- keys --- */
+
+/* A tuple of strings and integers, encoded so that memcmp() orders tuples by their parts. A tuple's encoding begins
+ * with that of each shorter tuple that it extends. Begin with {0}, and append the parts. */
+struct lockstep_key {
+    size_t count;
+    /* A key that does not fit fills this array, and so exceeds every limit. */
+    uint8_t bytes[LOCKSTEP_STATE_KEY_BYTES_MAX + 1];
+};
+
+/* Encode a string as a part of a key, and return the end of the output. `to` needs 2 * text.count + 2 bytes. The
+ * format is 's', the bytes with 0 written as 1 1 and 1 as 1 2, and a final 0. */
+static inline uint8_t *lockstep_key_encode_text(uint8_t *to, struct lockstep_bytes text)
+{
+    *to++ = 's';
+    for (size_t i = 0; i < text.count; i++) {
+        const uint8_t byte = ((const uint8_t *)text.at)[i];
+        if (byte <= 1) *to++ = 1;
+        *to++ = byte <= 1 ? (uint8_t)(byte + 1) : byte;
+    }
+
+    *to++ = 0;
+    return to;
+}
+
+/* Encode an integer as a part of a key, and return the end of the output. `to` needs LOCKSTEP_KEY_NUMBER_BYTES. The
+ * format is 'm' if the number is negative and otherwise 'n', and then its two's complement in big-endian order. */
+static inline uint8_t *lockstep_key_encode_number(uint8_t *to, bool is_negative, uint64_t bits)
+{
+    *to++ = is_negative ? 'm' : 'n';
+    for (int shift = 56; shift >= 0; shift -= 8) *to++ = (uint8_t)(bits >> shift);
+    return to;
+}
+
+/* Append parts that are encoded already. */
+static inline void lockstep_key_append(struct lockstep_key *key, const uint8_t *parts, const uint8_t *end)
+{
+    while (parts < end && key->count < sizeof key->bytes) key->bytes[key->count++] = *parts++;
+}
+
+/* Append a string, which may contain any bytes. */
+static inline void lockstep_key_text(struct lockstep_key *key, struct lockstep_bytes text)
+{
+    uint8_t part[2 * LOCKSTEP_STATE_KEY_BYTES_MAX + 2];
+    if (text.count > LOCKSTEP_STATE_KEY_BYTES_MAX) text.count = LOCKSTEP_STATE_KEY_BYTES_MAX;
+    lockstep_key_append(key, part, lockstep_key_encode_text(part, text));
+}
+
+/* Append a signed integer. Equal numbers have equal encodings, whether they are signed or not. */
+static inline void lockstep_key_int(struct lockstep_key *key, int64_t number)
+{
+    uint8_t part[LOCKSTEP_KEY_NUMBER_BYTES];
+    lockstep_key_append(key, part, lockstep_key_encode_number(part, number < 0, (uint64_t)number));
+}
+
+/* Append an unsigned integer. */
+static inline void lockstep_key_uint(struct lockstep_key *key, uint64_t number)
+{
+    uint8_t part[LOCKSTEP_KEY_NUMBER_BYTES];
+    lockstep_key_append(key, part, lockstep_key_encode_number(part, false, number));
+}
+
+/* Return the bytes of a key, for an index, a scan or a composite id. They are not copied. */
+static inline struct lockstep_bytes lockstep_key_bytes(const struct lockstep_key *key)
+{
+    struct lockstep_bytes bytes = {key->bytes, key->count};
+    return bytes;
+}
+
+/* --- declaring tables --- */
+
+/* Collects the keys of one row in one index. Valid until the index function returns. */
+struct lockstep_index_keys {
+    const struct lockstep_index_spec *index;
+    const struct lockstep_host *host; /* for log() */
+    /* For lockstep_index_add(). */
+    void (*add)(struct lockstep_index_keys *keys, struct lockstep_bytes key);
+};
+
+/* Add a key for the row, in an index function. The key is copied, and counts once if it is added twice. */
+static inline void lockstep_index_add(struct lockstep_index_keys *keys, struct lockstep_bytes key)
+{
+    keys->add(keys, key);
+}
+
+struct lockstep_index_spec {
+    const char *name; /* 1 to 31 of a-z A-Z 0-9 _ -. Use a new name whenever the function changes */
+    /* Call lockstep_index_add() for each key of the row: never, once or several times. The keys must depend only on
+     * the row. Return false if the function fails.
+     * row  the result of the table's decode(); without that function, a const struct lockstep_bytes * */
+    bool (*keys)(struct lockstep_index_keys *keys, const void *row);
+    bool is_unique LOCKSTEP_OPTIONAL;      /* no two rows may have the same key */
+    const void *context LOCKSTEP_OPTIONAL; /* for your own use, as keys->index->context */
+};
+
+struct lockstep_table_spec {
+    const char *name; /* 1 to 31 of a-z A-Z 0-9 _ - */
+    /* The protobuf message of a row, such as "shop.v1.Order". The tools then show the rows as JSON. If this and
+     * find_type are NULL, you can describe the table in `tables` of struct lockstep_managed. */
+    const char *type LOCKSTEP_OPTIONAL;
+    /* Parse a row for the index functions and the dry run, or return NULL if it is invalid. If memory has run out,
+     * return NULL with errno set to ENOMEM, as malloc() does. release() frees the result. Both may be NULL. */
+    void *(*decode)(const struct lockstep_table_spec *table, struct lockstep_bytes row)LOCKSTEP_OPTIONAL;
+    void (*release)(const struct lockstep_table_spec *table, void *decoded) LOCKSTEP_OPTIONAL;
+    const struct lockstep_index_spec *indexes[LOCKSTEP_INDEXES_MAX] LOCKSTEP_OPTIONAL; /* the first NULL ends them */
+    /* For a language in which `type` is not a constant: return that name. */
+    struct lockstep_bytes (*find_type)(const struct lockstep_table_spec *table) LOCKSTEP_OPTIONAL;
+    const void *context LOCKSTEP_OPTIONAL; /* for your own use */
+};
+
+struct lockstep_schema {
+    uint32_t size;
+    const struct lockstep_table_spec *tables[LOCKSTEP_TABLES_MAX]; /* the first NULL ends them */
+    /* Describes the messages of the rows, as in struct lockstep_service. Empty = use those of the service. */
+    struct lockstep_bytes descriptors LOCKSTEP_OPTIONAL;
+    /* How much of an index is built while commands wait. A row, a key and a KiB of a row each count 1. 0 = 1,000. */
+    uint32_t step_cost LOCKSTEP_OPTIONAL;
+};
+
+/* --- reading and writing rows --- */
+
+/* The rows whose key begins with `prefix` and lies in from <= key < to. An empty member sets no limit. With an index,
+ * those are the index's keys, and rows with equal keys are ordered by id. Without one, they are the ids. */
+struct lockstep_scan {
+    const struct lockstep_table_spec *table;
+    const struct lockstep_index_spec *index LOCKSTEP_OPTIONAL;
+    struct lockstep_bytes prefix LOCKSTEP_OPTIONAL, from LOCKSTEP_OPTIONAL, to LOCKSTEP_OPTIONAL;
+    /* Empty; or the result of lockstep_scan_token() for the same table, index, prefix and direction. */
+    struct lockstep_bytes page_token LOCKSTEP_OPTIONAL;
+    bool reverse LOCKSTEP_OPTIONAL;
+    struct lockstep_bytes id LOCKSTEP_OPTIONAL, row LOCKSTEP_OPTIONAL; /* what lockstep_scan_next() has found last */
+    struct lockstep_range position LOCKSTEP_OPTIONAL;                  /* belongs to lockstep; begin with zeros */
+};
+
+/* The functions that the inline functions below call. */
+struct lockstep_table_calls {
+    uint32_t size, reserved;
+    bool (*get)(struct lockstep_state *state, const struct lockstep_table_spec *table, struct lockstep_bytes id,
+                struct lockstep_bytes *ret_row);
+    bool (*put)(struct lockstep_state *state, const struct lockstep_table_spec *table, struct lockstep_bytes id,
+                struct lockstep_bytes row, const void *decoded);
+    bool (*remove)(struct lockstep_state *state, const struct lockstep_table_spec *table, struct lockstep_bytes id);
+    bool (*is_ready)(struct lockstep_state *state, const struct lockstep_table_spec *table,
+                     const struct lockstep_index_spec *index);
+    bool (*open)(struct lockstep_state *state, struct lockstep_scan *scan);
+    bool (*next)(struct lockstep_state *state, struct lockstep_scan *scan);
+    uint64_t (*count)(struct lockstep_state *state, struct lockstep_scan *scan);
+    struct lockstep_bytes (*token)(struct lockstep_state *state, struct lockstep_scan *scan);
+};
+
+/* Look up a row, and return whether it exists. ret_row may be NULL, and is unchanged if the row does not exist. */
+static inline bool lockstep_table_get(struct lockstep_state *state, const struct lockstep_table_spec *table,
+                                      struct lockstep_bytes id, struct lockstep_bytes *ret_row)
+{
+    return state->calls->tables->get(state, table, id, ret_row);
+}
+
+/* Insert or replace a row, and update its indexes. Returns false if the call has failed.
+ * decoded  the row as decode() would return it, which saves that call; or NULL */
+static inline bool lockstep_table_put(struct lockstep_state *state, const struct lockstep_table_spec *table,
+                                      struct lockstep_bytes id, struct lockstep_bytes row, const void *decoded)
+{
+    return state->calls->tables->put(state, table, id, row, decoded);
+}
+
+/* Delete a row with its index entries, and return whether it existed. */
+static inline bool lockstep_table_delete(struct lockstep_state *state, const struct lockstep_table_spec *table,
+                                         struct lockstep_bytes id)
+{
+    return state->calls->tables->remove(state, table, id);
+}
+
+/* Return whether an index can be scanned. Use this to read an old index until its replacement is built. */
+static inline bool lockstep_index_is_ready(struct lockstep_state *state, const struct lockstep_table_spec *table,
+                                           const struct lockstep_index_spec *index)
+{
+    return state->calls->tables->is_ready(state, table, index);
+}
+
+/* Check a scan, and copy its keys and its token. Returns false if the call has failed. The functions below do this if
+ * you have not. */
+static inline bool lockstep_scan_open(struct lockstep_state *state, struct lockstep_scan *scan)
+{
+    return state->calls->tables->open(state, scan);
+}
+
+/* Set scan->id and scan->row to the next row, or return false. As with lockstep_next(), the loop may write, and ends
+ * early in an interrupted query. A row is found once for each of its keys in the range, and again if the loop moves it
+ * ahead:
+ *     for (struct lockstep_scan all = {.table = &orders}; lockstep_scan_next(state, &all);) ... */
+static inline bool lockstep_scan_next(struct lockstep_state *state, struct lockstep_scan *scan)
+{
+    return state->calls->tables->next(state, scan);
+}
+
+/* Return the number of rows that lockstep_scan_next() would still find, without visiting them. */
+static inline uint64_t lockstep_scan_count(struct lockstep_state *state, struct lockstep_scan *scan)
+{
+    return state->calls->tables->count(state, scan);
+}
+
+/* Return the page token that continues after the last row that was found; empty if no row follows. It consists of hex
+ * digits, and is followed by a zero byte that is not counted. It encodes that row's key and id, and is not secret. */
+static inline struct lockstep_bytes lockstep_scan_token(struct lockstep_state *state, struct lockstep_scan *scan)
+{
+    return state->calls->tables->token(state, scan);
+}
+
+#ifdef __cplusplus
+}
+#endif
+
+#endif

@@ -1,0 +1,359 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* table.hpp - table.h for C++20: tables of protobuf messages, with indexes. docs/tables.md is the guide.
+ *
+ *     constexpr Index<Order> kByCustomer("customer", [](const Order &order) { return Key(order.customer()); });
+ *     constexpr Table<Order> kOrders("order", kByCustomer);
+ *     constexpr Schema kSchema(kOrders);
+ *
+ *     kOrders.put(state, order.id(), order);
+ *     auto page = kOrders.page(state, kByCustomer, Key(request.customer()), request.page_token(), 100);
+ *
+ *     LOCKSTEP_MANAGED("shop", "1", .service = &kService, .schema = &kSchema);
+ *
+ * If an operation fails, it throws, and the call is rejected as table.h describes, even if you catch the exception. */
+#ifndef LOCKSTEP_TABLE_HPP
+#define LOCKSTEP_TABLE_HPP
+
+#include <memory>
+#include <vector>
+
+#include "lockstep/state.hpp"
+#include "lockstep/table.h"
+
+namespace lockstep
+{
+
+/* --- keys --- */
+
+/* A part of a key. */
+template <class T>
+concept KeyPart = std::convertible_to<const T &, std::string_view> || std::integral<T> || std::is_enum_v<T>;
+
+/* A tuple of strings, integers and enums, ordered by its parts: Key(order.customer(), order.time()). A string may
+ * contain any bytes. A Key also serves as a composite id. */
+class Key
+{
+public:
+    Key() = default;
+
+    template <KeyPart... Parts>
+    explicit Key(const Parts &...parts)
+    {
+        (append(parts), ...);
+    }
+
+    operator std::string_view() const { return encoded_; }
+    bool operator==(const Key &) const = default;
+
+private:
+    template <KeyPart Part>
+    void append(const Part &part)
+    {
+        if constexpr (std::is_same_v<Part, Key>) {
+            encoded_ += part.encoded_;
+        } else if constexpr (std::is_enum_v<Part>) {
+            append_number(static_cast<std::underlying_type_t<Part>>(part));
+        } else if constexpr (std::integral<Part>) {
+            append_number(part);
+        } else {
+            append_text(part);
+        }
+    }
+
+    void append_text(std::string_view text)
+    {
+        size_t escapes = 0;
+        for (const char byte : text) escapes += byte == 0 || byte == 1 ? 1 : 0;
+        lockstep_key_encode_text(extend(text.size() + escapes + 2), bytes(text));
+    }
+
+    template <std::integral Number>
+    void append_number(Number number)
+    {
+        const auto bits = static_cast<uint64_t>(number);
+        const bool is_negative = std::is_signed_v<Number> && static_cast<int64_t>(bits) < 0;
+        lockstep_key_encode_number(extend(LOCKSTEP_KEY_NUMBER_BYTES), is_negative, bits);
+    }
+
+    uint8_t *extend(size_t count)
+    {
+        encoded_.resize(encoded_.size() + count);
+        return reinterpret_cast<uint8_t *>(encoded_.data() + encoded_.size() - count);
+    }
+
+    std::string encoded_;
+};
+
+/* The rows whose key begins with `prefix` and lies in from <= key < to. An empty member sets no limit. */
+template <class K>
+struct Range {
+    K prefix = {}, from = {}, to = {};
+    bool reverse = false; /* go from the last key to the first */
+};
+
+using KeyRange = Range<Key>;             /* of an index */
+using IdRange = Range<std::string_view>; /* of a table's ids */
+
+namespace detail
+{
+
+/* The engine has already recorded why the call fails, which overrides this code. */
+inline void require(bool has_succeeded)
+{
+    if (!has_succeeded) throw Error(LOCKSTEP_GRPC_ABORTED, "a table operation has failed");
+}
+
+inline void add_keys(lockstep_index_keys *keys, const Key &key)
+{
+    lockstep_index_add(keys, bytes(key));
+}
+
+inline void add_keys(lockstep_index_keys *keys, const std::optional<Key> &key)
+{
+    if (key) add_keys(keys, *key);
+}
+
+inline void add_keys(lockstep_index_keys *keys, const std::vector<Key> &list)
+{
+    for (const Key &key : list) add_keys(keys, key);
+}
+
+} // namespace detail
+
+/* --- declaring indexes --- */
+
+/* The last argument of an Index in which no two rows may have the same key. */
+enum Uniqueness { kNotUnique, kUnique };
+
+/* An index is a lambda without captures that takes a row. It returns a Key, a std::optional<Key> to leave rows out, or
+ * a std::vector<Key>. The result must depend only on the row. Use a new name whenever the function changes. */
+template <Message Row>
+struct Index : lockstep_index_spec {
+    template <std::invocable<const Row &> Function>
+    constexpr Index(const char *its_name, Function, Uniqueness uniqueness = kNotUnique)
+        : lockstep_index_spec{its_name, run<Function>, uniqueness == kUnique}
+    {
+    }
+
+private:
+    /* A row on which the function throws must remain deletable, so the engine decides what a failure means. */
+    template <class Function>
+    static bool run(lockstep_index_keys *result, const void *row)
+    {
+        static_assert(std::is_empty_v<Function>, "an index needs a lambda without captures");
+        try {
+            detail::add_keys(result, Function()(*static_cast<const Row *>(row)));
+            return true;
+        } catch (const std::bad_alloc &) {
+            throw;
+        } catch (const std::exception &error) {
+            const std::string line = std::string("the index ") + result->index->name + " throws: " + error.what();
+            result->host->log(result->host->context, line.c_str());
+            return false;
+        }
+    }
+};
+
+/* --- results --- */
+
+/* The result of Table::scan(), for a `for` loop or std::views. The loop may write. In a query that lockstep interrupts,
+ * it ends early; see lockstep_should_return(). */
+template <Message Row>
+class Rows
+{
+public:
+    struct Pair {
+        std::string_view id;
+        Row row;
+    };
+
+    class Iterator
+    {
+    public:
+        using value_type = Pair;
+        using difference_type = std::ptrdiff_t;
+
+        Iterator(lockstep_state *state, const lockstep_scan &scan) : state_(state), scan_(scan) { ++*this; }
+
+        Pair operator*() const { return {view(scan_.id), detail::load<Row>(scan_.row, "the row ", view(scan_.id))}; }
+
+        Iterator &operator++()
+        {
+            has_row_ = lockstep_scan_next(state_, &scan_);
+            return *this;
+        }
+
+        void operator++(int) { ++*this; }
+        bool operator==(std::default_sentinel_t) const { return !has_row_; }
+
+    private:
+        lockstep_state *state_;
+        lockstep_scan scan_;
+        bool has_row_ = false;
+    };
+
+    Rows(lockstep_state *state, const lockstep_scan &scan) : state_(state), scan_(scan) {}
+
+    Iterator begin() const { return {state_, scan_}; }
+    std::default_sentinel_t end() const { return {}; }
+
+private:
+    lockstep_state *state_;
+    lockstep_scan scan_;
+};
+
+/* The result of Table::page(). */
+template <Message Row>
+struct Page {
+    std::vector<Row> rows;
+    std::string next_page_token; /* empty on the last page */
+};
+
+/* --- tables --- */
+
+/* A table of messages, which are stored under the keys NAME/ID. */
+template <Message Row>
+class Table : public lockstep_table_spec
+{
+public:
+    template <std::same_as<Index<Row>>... Indexes>
+    constexpr explicit Table(const char *its_name, const Indexes &...its_indexes)
+        : lockstep_table_spec{its_name, nullptr, decode_row, release_row, {&its_indexes...}, find_row_type}
+    {
+    }
+
+    /* Look up a row. A value that is not a valid Row is an error, as in State::get(). */
+    std::optional<Row> get(State state, std::string_view id) const
+    {
+        lockstep_bytes row;
+        if (!lockstep_table_get(state, this, bytes(id), &row)) return std::nullopt;
+        return detail::load<Row>(row, "the row ", id);
+    }
+
+    bool contains(State state, std::string_view id) const
+    {
+        return lockstep_table_get(state, this, bytes(id), nullptr);
+    }
+
+    /* Insert or replace a row, and update its indexes. */
+    void put(State state, std::string_view id, const Row &row) const
+    {
+        detail::require(lockstep_table_put(state, this, bytes(id), bytes(serialize(row)), &row));
+    }
+
+    /* Delete a row, and return whether it existed. */
+    bool erase(State state, std::string_view id) const { return lockstep_table_delete(state, this, bytes(id)); }
+
+    /* Whether an index is built, and so can be read. */
+    bool is_ready(State state, const Index<Row> &index) const { return lockstep_index_is_ready(state, this, &index); }
+
+    /* Return the first row whose key begins with these parts, such as the only one in a unique index. */
+    std::optional<Row> find(State state, const Index<Row> &index, const Key &key) const
+    {
+        const auto first = scan(state, index, key).begin();
+        if (first == std::default_sentinel) return std::nullopt;
+        return (*first).row;
+    }
+
+    /* Visit rows in the order of their ids, or of an index:
+     *     for (const auto &[id, order] : kOrders.scan(state, kByCustomer, Key("ada"))) ... */
+    Rows<Row> scan(State state, const IdRange &ids = {}) const { return {state, open(state, nullptr, ids)}; }
+
+    Rows<Row> scan(State state, const Index<Row> &index, const KeyRange &keys = {}) const
+    {
+        return {state, open(state, &index, keys)};
+    }
+
+    /* A Key alone is a prefix. The parameter is a template, so that {} means the whole KeyRange. */
+    template <std::same_as<Key> K>
+    Rows<Row> scan(State state, const Index<Row> &index, const K &prefix) const
+    {
+        return scan(state, index, KeyRange{prefix});
+    }
+
+    /* Count the rows of a scan without visiting them. */
+    uint64_t count(State state, const IdRange &ids = {}) const { return count_rows(state, open(state, nullptr, ids)); }
+
+    uint64_t count(State state, const Index<Row> &index, const KeyRange &keys = {}) const
+    {
+        return count_rows(state, open(state, &index, keys));
+    }
+
+    template <std::same_as<Key> K>
+    uint64_t count(State state, const Index<Row> &index, const K &prefix) const
+    {
+        return count(state, index, KeyRange{prefix});
+    }
+
+    /* Return up to `size` rows of a scan. The token is empty, or comes from the previous page. */
+    Page<Row> page(State state, const IdRange &ids, std::string_view token, size_t size) const
+    {
+        return read_page(state, open(state, nullptr, ids, token), size);
+    }
+
+    Page<Row> page(State state, const Index<Row> &index, const KeyRange &keys, std::string_view token,
+                   size_t size) const
+    {
+        return read_page(state, open(state, &index, keys, token), size);
+    }
+
+    template <std::same_as<Key> K>
+    Page<Row> page(State state, const Index<Row> &index, const K &prefix, std::string_view token, size_t size) const
+    {
+        return page(state, index, KeyRange{prefix}, token, size);
+    }
+
+private:
+    template <class K>
+    lockstep_scan open(State state, const Index<Row> *index, const Range<K> &range, std::string_view token = {}) const
+    {
+        lockstep_scan opened = {this,         index,        bytes(range.prefix), bytes(range.from), bytes(range.to),
+                                bytes(token), range.reverse};
+        detail::require(lockstep_scan_open(state, &opened));
+        return opened;
+    }
+
+    static uint64_t count_rows(State state, lockstep_scan opened) { return lockstep_scan_count(state, &opened); }
+
+    static Page<Row> read_page(State state, lockstep_scan opened, size_t size)
+    {
+        if (size == 0) throw Error(LOCKSTEP_GRPC_INVALID_ARGUMENT, "the page size must be at least 1");
+
+        Page<Row> result;
+        while (result.rows.size() < size && lockstep_scan_next(state, &opened))
+            result.rows.push_back(detail::load<Row>(opened.row, "the row ", view(opened.id)));
+
+        result.next_page_token = view(lockstep_scan_token(state, &opened));
+        return result;
+    }
+
+    static void *decode_row(const lockstep_table_spec *, lockstep_bytes stored)
+    {
+        auto row = std::make_unique<Row>();
+        const bool is_parsed = row->ParseFromArray(stored.at, static_cast<int>(stored.count));
+        return is_parsed && !detail::has_mistyped_field(*row) ? row.release() : nullptr;
+    }
+
+    static void release_row(const lockstep_table_spec *, void *row) { delete static_cast<Row *>(row); }
+    static lockstep_bytes find_row_type(const lockstep_table_spec *) { return bytes(Row::descriptor()->full_name()); }
+};
+
+/* The tables of a state machine, for `.schema` of LOCKSTEP_MANAGED. */
+struct Schema : lockstep_schema {
+    template <class... Rows>
+    constexpr explicit Schema(const Table<Rows> &...its_tables)
+        : lockstep_schema{sizeof(lockstep_schema), {&its_tables...}}
+    {
+    }
+
+    /* A state machine without a service passes the contents of descriptors.inc, so that the tools can show its rows. */
+    template <size_t count, class... Rows>
+    constexpr explicit Schema(const unsigned char (&its_descriptors)[count], const Table<Rows> &...its_tables)
+        : lockstep_schema{sizeof(lockstep_schema), {&its_tables...}, {its_descriptors, count}}
+    {
+    }
+};
+
+} // namespace lockstep
+
+#endif

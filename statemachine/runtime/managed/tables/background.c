@@ -1,0 +1,211 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* background.c - runs the steps of unfinished indexes in ticks, stops one that fails, and reports their progress.
+ *
+ * A step is one more kind of work for background_tick(), which thus also finds an index function that crashes (BG1).
+ * It comes after the due timers, and a tick makes only one, so that commands take turns with it.
+ *
+ * No timer drives the steps, because an older runtime would deliver it to the author after a rollback. For the same
+ * reason, the dead letter of an index is stored as a truncated answer, which no runtime resends.
+ *
+ * Thread: the state machine thread. */
+#include <stdio.h>
+#include <sys/param.h>
+#include <xxhash.h>
+
+#include "statemachine/runtime/managed/tables/internal.h"
+
+/* --- dead letters --- */
+
+struct pb_dead_letter indexes_describe_dead_letter(struct background *b, struct slice text)
+{
+    struct pb_dead_letter letter = managed_hooks.describe_dead_letter(b, text);
+    const struct pb_kept_message stored = letter.message;
+    if (!slice_is(stored.kind, "answer") || stored.timer.size == 0) return letter;
+
+    letter.message =
+        (struct pb_kept_message){.kind = slice_of("index"), .timer = stored.timer, .code = LOCKSTEP_FAULTED};
+    return letter;
+}
+
+static void index_stop(struct managed *managed, const struct index *index, const char *why)
+{
+    const struct pb_dead_letter letter = {
+        .message = {.kind = slice_of("answer"), .timer = slice_of(index_name(index)), .code = LOCKSTEP_MALFORMED},
+        .why = slice_of(why)};
+
+    /* As in delivery.c, the text begins with the name of a client, which is empty here. */
+    managed->written[0] = 0;
+    const char *end = pb_write(managed->written + 1, &letter);
+    dead_letters_keep(&managed->background, slice_between(managed->written, end), managed->command->position);
+
+    /* An index that cannot be verified must not be read. */
+    struct index_record record = catalog_load(managed, index);
+    if (record.state.phase == INDEX_VERIFYING) record = (struct index_record){.state.phase = INDEX_CLEARING};
+
+    record.state.dead_letter = managed->counts.last_dead_letter;
+    catalog_store(managed, index, &record);
+}
+
+bool indexes_resend(struct managed *managed, uint64_t id, int32_t *ret_code)
+{
+    struct dead_letter letter;
+    struct index index = {0};
+    bool is_found = false;
+    while (!is_found && catalog_next(managed, &index)) is_found = catalog_load(managed, &index).state.dead_letter == id;
+    if (!is_found || dead_letter_find(&managed->background, id, &letter) != 0) return false;
+
+    *ret_code = index_step(managed, &index, &(uint64_t){0}, managed->why);
+    if (*ret_code != 0) return true;
+
+    dead_letter_remove_copies(&managed->background, &letter, letter.head.copies);
+    indexes_schedule(managed);
+    return true;
+}
+
+/* --- ticks --- */
+
+static uint64_t index_due_ns(const struct managed *managed, const struct index_state *state)
+{
+    if (state->phase == INDEX_READY || index_is_stopped(managed, state)) return NEVER;
+
+    /* After a rewind of log time, the wait ends immediately. */
+    const bool waits = state->waits_since_ns != 0 && state->waits_since_ns <= managed->time_ns;
+    return waits ? state->waits_since_ns + BACKGROUND_RETRY_NS : 0;
+}
+
+/* Choose the index for the next step, and update tables.due_ns. A verification comes last, because its index can be
+ * read meanwhile. */
+static bool indexes_choose(struct managed *managed, struct index *ret)
+{
+    struct table_engine *engine = &managed->tables;
+    bool is_found = false;
+    bool is_urgent = false;
+    if (engine->due_ns == NEVER) return false;
+
+    engine->due_ns = NEVER;
+    for (struct index index = {0}; catalog_next(managed, &index);) {
+        const struct index_state state = catalog_load(managed, &index).state;
+        const uint64_t due_ns = index_due_ns(managed, &state);
+        engine->due_ns = MIN(engine->due_ns, due_ns);
+        if (due_ns > managed->time_ns || is_urgent || (is_found && state.phase == INDEX_VERIFYING)) continue;
+
+        *ret = index;
+        is_found = true;
+        is_urgent = state.phase != INDEX_VERIFYING;
+    }
+    return is_found;
+}
+
+void indexes_schedule(struct managed *managed)
+{
+    managed->tables.due_ns = 0;
+    (void)indexes_choose(managed, &(struct index){0});
+}
+
+static uint64_t index_mark(const struct index *index)
+{
+    return XXH3_64bits(index->prefix, index->prefix_bytes);
+}
+
+/* Whether the next work is a step. The suspect of a search must run, even if a timer has become due since. */
+static bool indexes_come_next(struct managed *managed, struct index *ret)
+{
+    if (!indexes_choose(managed, ret) || managed->call.failure < 0) return false;
+    if (managed->tables.stepped_position == managed->command->position) return false;
+
+    return managed->counts.search.suspect == index_mark(ret) || !managed_hooks.find_work(&managed->background, NULL);
+}
+
+bool indexes_find_work(struct background *b, uint64_t *ret_mark)
+{
+    struct index index;
+    if (!indexes_come_next(managed_of(b), &index)) return managed_hooks.find_work(b, ret_mark);
+
+    if (ret_mark != NULL) *ret_mark = index_mark(&index);
+    return true;
+}
+
+static void index_advance(struct managed *managed, const struct index *index)
+{
+    const struct lockstep_host *host = managed->call.interface.host;
+    char why[WHY_BYTES];
+
+    lockstep_name_call(&managed->call.interface, "index");
+    const int result = index_step(managed, index, &(uint64_t){0}, why);
+    if (result >= 0 && LOCKSTEP_HAS(host, end_call)) host->end_call(host->context, result, why, strlen(why));
+
+    if (result == LOCKSTEP_OVER_QUOTA) {
+        struct index_record record = catalog_load(managed, index);
+        record.state.waits_since_ns = managed->time_ns;
+        catalog_store(managed, index, &record);
+    } else if (result > 0) {
+        index_stop(managed, index, why);
+    } else if (result == 0 && why[0] != 0) {
+        char line[WHY_BYTES];
+        reason_format(line, "the index %s differs from its rows, and is rebuilt", index_name(index));
+        host->log(host->context, line);
+    }
+}
+
+void indexes_do_work(struct background *b, bool is_blamed)
+{
+    struct managed *managed = managed_of(b);
+    struct index index;
+    if (!indexes_come_next(managed, &index)) {
+        managed_hooks.do_work(b, is_blamed);
+        return;
+    }
+
+    managed->tables.stepped_position = managed->command->position;
+    if (is_blamed)
+        index_stop(managed, &index, "this index broke the machine; see `lockstep machine skip --list`");
+    else
+        index_advance(managed, &index);
+    indexes_schedule(managed);
+}
+
+/* --- progress --- */
+
+/* A build counts rows, and the removal of an index counts entries. */
+static struct application_backfill index_progress(const struct managed *managed, const struct index *index,
+                                                  const struct index_record *record)
+{
+    struct lockstep_map *map = managed->call.map;
+    if (index->spec == NULL || record->state.phase == INDEX_CLEARING) {
+        struct lockstep_range entries = index_entries(index);
+        entries.key = record->cursor;
+
+        const uint64_t done = record->state.entry_count;
+        return (struct application_backfill){.done = done, .total = done + map->count(map, MANAGED_ROWS, &entries)};
+    }
+
+    char buffer[TABLE_PREFIX_BYTES_MAX + 1];
+    struct lockstep_range rows = table_rows(index->table, buffer);
+    const uint64_t total = map->count(map, MANAGED_PAIRS, &rows);
+    rows.key = record->cursor;
+    return (struct application_backfill){.done = total - map->count(map, MANAGED_PAIRS, &rows), .total = total};
+}
+
+/* The node shows only a name of the form NAME_FORM. */
+static void index_name_backfill(const struct index *index, char name[LOCKSTEP_WORD_BYTES])
+{
+    snprintf(name, LOCKSTEP_WORD_BYTES, "%.*s", LOCKSTEP_WORD_BYTES - 1, index_name(index));
+    for (char *mark = strpbrk(name, ".-"); mark != NULL; mark = strpbrk(mark, ".-")) *mark = '_';
+}
+
+void indexes_report(struct managed *managed, struct application *ret)
+{
+    for (struct index index = {0}; ret->backfill_count < APPLICATION_BACKFILLS_MAX && catalog_next(managed, &index);) {
+        const struct index_record record = catalog_load(managed, &index);
+        if (index_is_readable(&record.state)) continue;
+
+        struct application_backfill *backfill = &ret->backfills[ret->backfill_count++];
+        *backfill = index_progress(managed, &index, &record);
+        index_name_backfill(&index, backfill->name);
+
+        if (index_is_stopped(managed, &record.state))
+            backfill->is_stopped = BACKFILL_FAILED;
+        else if (record.state.waits_since_ns != 0)
+            backfill->is_stopped = BACKFILL_NEEDS_SPACE;
+    }
+}

@@ -1,0 +1,79 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* catalog.c - stores the phase of each index, and which build has adopted the indexes last.
+ *
+ *   an index    a system row of the type MANAGED_ROW_INDEX, named TABLE.INDEX: struct index_state, and the cursor
+ *   the writer  the pair "writer" in the keyspace MANAGED_NOTES: a number that stands for a build of the plugin
+ *
+ * The writer is outside the state's hash, so that two builds that behave alike have equal hashes.
+ *
+ * Thread: the state machine thread. Rule: TB3 verified-or-rebuilt. */
+#include "statemachine/runtime/managed/tables/internal.h"
+
+#define WRITER_KEY lockstep_text("writer")
+
+struct index_record catalog_load(const struct managed *managed, const struct index *index)
+{
+    struct index_record record = {0};
+    struct system_row row;
+    if (!managed_rows_find(&managed->background, MANAGED_ROW_INDEX, slice_of(index_name(index)), &row) ||
+        row.record.size < sizeof record.state)
+        return record;
+
+    memcpy(&record.state, row.record.data, sizeof record.state);
+    record.cursor = bytes_after(bytes_of_slice(row.record), sizeof record.state);
+    return record;
+}
+
+void catalog_store(struct managed *managed, const struct index *index, const struct index_record *record)
+{
+    managed_rows_write(&managed->background, MANAGED_ROW_INDEX, slice_of(index_name(index)),
+                       slice_of_bytes(&record->state, sizeof record->state), slice_of_pair_bytes(record->cursor),
+                       NEVER);
+}
+
+void catalog_begin_phase(struct managed *managed, const struct index *index, enum index_phase phase)
+{
+    catalog_store(managed, index, &(struct index_record){.state.phase = phase});
+    if (phase != INDEX_READY) managed->tables.due_ns = 0;
+}
+
+void catalog_remove(struct managed *managed, const struct index *index)
+{
+    managed_rows_remove(&managed->background, MANAGED_ROW_INDEX, slice_of(index_name(index)));
+    if (managed_rows_count(managed, MANAGED_ROW_INDEX) > 0) return;
+
+    (void)managed_call_remove(&managed->call, MANAGED_NOTES, WRITER_KEY);
+}
+
+bool catalog_next(const struct managed *managed, struct index *index)
+{
+    char buffer[MANAGED_ROW_KEY_BYTES_MAX];
+    struct slice name = slice_of(index_name(index));
+
+    /* A name from a corrupt snapshot might be truncated, and the search would then not advance. */
+    do {
+        if (!managed_rows_next(managed, MANAGED_ROW_INDEX, buffer, &name)) return false;
+        *index = index_named(managed->tables.schema, name);
+    } while (!slice_is(name, index_name(index)));
+    return true;
+}
+
+bool index_is_stopped(const struct managed *managed, const struct index_state *state)
+{
+    struct system_row row;
+    return state->dead_letter != 0 &&
+           managed_rows_find(&managed->background, SYSTEM_ROW_DEAD_LETTER, NUMBER_KEY(state->dead_letter), &row);
+}
+
+uint64_t catalog_load_writer(const struct managed *managed)
+{
+    const struct lockstep_bytes value = managed->call.map->get(managed->call.map, MANAGED_NOTES, WRITER_KEY);
+    uint64_t writer = 0;
+    if (value.count == sizeof writer) memcpy(&writer, value.at, sizeof writer);
+    return writer;
+}
+
+void catalog_store_writer(struct managed *managed, uint64_t writer)
+{
+    managed_call_put(&managed->call, MANAGED_NOTES, WRITER_KEY, (struct lockstep_bytes){&writer, sizeof writer});
+}

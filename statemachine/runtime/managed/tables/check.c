@@ -1,0 +1,142 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* check.c - decodes every row and compares it with its indexes, for the dry run and for the kit's invariant.
+ * An unfinished index has nothing to compare, so only its function is tried. No command runs during a pass.
+ * Thread: the state machine thread. */
+#include <stdio.h>
+
+#include "statemachine/runtime/managed/tables/internal.h"
+
+enum { CHECK_ROWS_PER_STEP = 1000 };
+
+/* The indexes of the table that a pass is in. */
+struct checked_table {
+    const struct lockstep_table_spec *table;
+    size_t index_count;
+    struct index indexes[LOCKSTEP_INDEXES_MAX];
+    bool is_readable[LOCKSTEP_INDEXES_MAX];
+};
+
+struct check_step {
+    struct managed *managed;
+    struct table_pass *pass;
+    uint64_t rows_left;
+    char why[WHY_BYTES];
+};
+
+static void check_load_table(const struct check_step *step, struct checked_table *ret)
+{
+    ret->table = step->managed->tables.schema->tables[step->pass->table];
+    ret->index_count = table_index_count(ret->table);
+
+    for (size_t i = 0; i < ret->index_count; i++) {
+        ret->indexes[i] = index_of(ret->table, ret->table->indexes[i]);
+        const struct index_record record = catalog_load(step->managed, &ret->indexes[i]);
+        ret->is_readable[i] = index_is_readable(&record.state);
+    }
+}
+
+static bool check_row(struct check_step *step, const struct checked_table *checked, struct lockstep_range pair)
+{
+    struct managed *managed = step->managed;
+    struct decoded_row row;
+    row_decode(managed, checked->table, pair, NULL, &row);
+
+    bool is_correct = row_is_valid(&row, step->why);
+    for (size_t i = 0; i < checked->index_count && is_correct; i++) {
+        const struct index *index = &checked->indexes[i];
+        if (checked->is_readable[i])
+            is_correct = entries_verify(managed, index, &row, &step->pass->entry_counts[i], step->why);
+        else
+            is_correct = entries_compute(managed, index, &row, &managed->tables.after, step->why) == 0;
+    }
+
+    row_release(&row);
+    managed_call_progresses(&managed->call);
+    return is_correct;
+}
+
+/* Check the next rows of the current table, and move to the next table after the last row. false = see `why`. */
+static bool check_table(struct check_step *step)
+{
+    struct lockstep_map *map = step->managed->call.map;
+    struct table_pass *pass = step->pass;
+    struct checked_table checked;
+    check_load_table(step, &checked);
+
+    char buffer[TABLE_PREFIX_BYTES_MAX + 1];
+    struct lockstep_range rows = table_rows(checked.table, buffer);
+    rows.key = (struct lockstep_bytes){pass->cursor, pass->cursor_bytes};
+
+    while (map->next(map, MANAGED_PAIRS, &rows)) {
+        if (!check_row(step, &checked, rows)) return false;
+        if (--step->rows_left > 0) continue;
+
+        memcpy(pass->cursor, rows.key.at, rows.key.count);
+        pass->cursor_bytes = rows.key.count;
+        return true;
+    }
+
+    for (size_t i = 0; i < checked.index_count; i++)
+        if (checked.is_readable[i] &&
+            !entries_verify_count(step->managed, &checked.indexes[i], pass->entry_counts[i], step->why))
+            return false;
+
+    *pass = (struct table_pass){.table = pass->table + 1};
+    return true;
+}
+
+static int check_enter_step(void *argument)
+{
+    struct check_step *step = argument;
+    struct managed_call *call = &step->managed->call;
+
+    while (step->pass->table < step->managed->tables.table_count && step->rows_left > 0 && call->failure == 0)
+        if (!check_table(step)) managed_call_refuse(call, LOCKSTEP_FAULTED, "%s", step->why);
+    return 0;
+}
+
+void tables_check_all(struct managed *managed)
+{
+    struct table_pass pass = {0};
+    (void)check_enter_step(&(struct check_step){.managed = managed, .pass = &pass, .rows_left = UINT64_MAX});
+}
+
+/* --- the dry run --- */
+
+bool tables_need_check(const struct managed *managed)
+{
+    return managed->tables.pass.table < managed->tables.table_count;
+}
+
+static uint64_t check_count_rows(const struct managed *managed)
+{
+    uint64_t count = 0;
+    for (size_t i = 0; i < managed->tables.table_count; i++) {
+        char buffer[TABLE_PREFIX_BYTES_MAX + 1];
+        const struct lockstep_range rows = table_rows(managed->tables.schema->tables[i], buffer);
+        count += managed->call.map->count(managed->call.map, MANAGED_PAIRS, &rows);
+    }
+    return count;
+}
+
+int tables_check_rows(struct managed *managed, struct runtime_check *ret)
+{
+    struct managed_call *call = &managed->call;
+    struct check_step step = {.managed = managed, .pass = &managed->tables.pass, .rows_left = CHECK_ROWS_PER_STEP};
+    if (ret->done == 0) ret->total = check_count_rows(managed);
+
+    /* The upgrade itself may have found a difference, and has then begun to rebuild that index. */
+    (void)managed_call_begin(call, NULL, false);
+    if (managed->tables.finding[0] != 0) managed_call_refuse(call, LOCKSTEP_FAULTED, "%s", managed->tables.finding);
+
+    const int returned = managed_run_author(managed, check_enter_step, &step);
+    const int result = managed_call_end(call, returned, NULL);
+    ret->done += CHECK_ROWS_PER_STEP - step.rows_left;
+
+    /* The author's check() comes next, and counts from 0. */
+    if (!tables_need_check(managed) && managed->definition->check != NULL) ret->done = ret->total = 0;
+    if (result == 0) return 0;
+
+    snprintf(ret->text, sizeof ret->text, "%.*s", (int)call->reply_bytes, call->reply);
+    return result < 0 ? result : LOCKSTEP_EINVAL;
+}

@@ -1,0 +1,445 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* message_json.c - see message_json.h. The recursion follows the nesting of the message, up to JSON_NESTING_MAX. */
+#include "statemachine/runtime/managed/tables/message_json.h"
+
+#include <ctype.h>
+#include <float.h>
+#include <inttypes.h>
+#include <math.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/encoding.h"
+#include "statemachine/runtime/managed/tables/message_types.h"
+
+enum { JSON_NESTING_MAX = 100, NANOS_PER_SECOND = 1000000000, SECONDS_PER_DAY = 86400 };
+
+#define JSON_MALFORMED "the bytes are not such a message"
+
+struct printer {
+    struct slice descriptors;
+    struct buffer *to;
+    unsigned depth;
+    const char *problem;
+};
+
+static void printer_message(struct printer *printer, struct slice type_name, struct slice message);
+
+static void printer_fail(struct printer *printer, const char *problem)
+{
+    if (printer->problem == NULL) printer->problem = problem;
+}
+
+static void printer_text(struct printer *printer, const char *text)
+{
+    (void)buffer_append(printer->to, text, strlen(text));
+}
+
+/* Write a comma, unless an object or an array has just begun. */
+static void printer_separate(struct printer *printer)
+{
+    const size_t count = buffer_count(printer->to);
+    const uint8_t last = count > 0 ? buffer_bytes(printer->to)[count - 1] : '{';
+    if (last != '{' && last != '[') printer_text(printer, ",");
+}
+
+static bool printer_find_type(struct printer *printer, struct slice name, struct message_type *ret)
+{
+    if (message_type_find(printer->descriptors, name, ret)) return true;
+
+    printer_fail(printer, "the descriptors of the schema or the service lack this message, or one that it contains");
+    return false;
+}
+
+/* --- scalars --- */
+
+static void printer_string(struct printer *printer, struct slice text)
+{
+    printer_text(printer, "\"");
+    for (size_t i = 0; i < text.size; i++) {
+        const unsigned char byte = (unsigned char)text.data[i];
+        if (byte == '"' || byte == '\\') printer_text(printer, "\\");
+
+        if (byte == '\n')
+            printer_text(printer, "\\n");
+        else if (byte < ' ')
+            (void)buffer_print(printer->to, "\\u%04x", byte);
+        else
+            (void)buffer_append(printer->to, &byte, 1);
+    }
+    printer_text(printer, "\"");
+}
+
+static void printer_base64(struct printer *printer, struct slice bytes)
+{
+    printer_text(printer, "\"");
+    for (size_t at = 0; at < bytes.size; at += 3) {
+        char digits[4];
+        (void)text_write_base64(digits, bytes.data + at, bytes.size - at < 3 ? bytes.size - at : 3);
+        (void)buffer_append(printer->to, digits, sizeof digits);
+    }
+    printer_text(printer, "\"");
+}
+
+/* Like libprotobuf, use the short precision if that gives the number back. */
+static void printer_real(struct printer *printer, double number, bool is_float)
+{
+    if (isnan(number)) {
+        printer_text(printer, "\"NaN\"");
+    } else if (isinf(number)) {
+        printer_text(printer, number < 0 ? "\"-Infinity\"" : "\"Infinity\"");
+    } else {
+        char text[32];
+        snprintf(text, sizeof text, "%.*g", is_float ? FLT_DIG : DBL_DIG, number);
+
+        const double parsed = is_float ? (double)strtof(text, NULL) : strtod(text, NULL);
+        if (islessgreater(parsed, number))
+            snprintf(text, sizeof text, "%.*g", is_float ? FLT_DECIMAL_DIG : DBL_DECIMAL_DIG, number);
+        printer_text(printer, text);
+    }
+}
+
+static void printer_enum(struct printer *printer, struct slice type_name, int32_t value)
+{
+    struct message_type type;
+    if (!printer_find_type(printer, type_name, &type)) return;
+
+    const struct slice name = message_enum_name(&type, value);
+    if (slice_is(type_name, "google.protobuf.NullValue"))
+        printer_text(printer, "null");
+    else if (name.size > 0)
+        printer_string(printer, name);
+    else
+        (void)buffer_print(printer->to, "%" PRId32, value);
+}
+
+static enum lockstep_wire_type printer_wire_type(enum message_kind kind)
+{
+    switch (kind) {
+    case MESSAGE_DOUBLE:
+    case MESSAGE_FIXED64:
+    case MESSAGE_SFIXED64: return LOCKSTEP_WIRE_FIXED64;
+    case MESSAGE_FLOAT:
+    case MESSAGE_FIXED32:
+    case MESSAGE_SFIXED32: return LOCKSTEP_WIRE_FIXED32;
+    case MESSAGE_STRING:
+    case MESSAGE_BYTES:
+    case MESSAGE_NESTED: return LOCKSTEP_WIRE_BYTES;
+    default: return LOCKSTEP_WIRE_VARINT;
+    }
+}
+
+/* Print one value of a field. A `value` that is all zero gives the field's default. */
+static void printer_value(struct printer *printer, const struct message_field *field, struct lockstep_wire_field value)
+{
+    const uint64_t bits = value.value;
+    const int64_t zigzag = (int64_t)(bits >> 1 ^ (0 - (bits & 1)));
+    const union {
+        uint64_t bits;
+        double as_double;
+        float as_float;
+    } real = {bits};
+    if (value.number != 0 && value.type != printer_wire_type(field->kind)) printer_fail(printer, JSON_MALFORMED);
+
+    switch (field->kind) {
+    case MESSAGE_DOUBLE: printer_real(printer, real.as_double, false); break;
+    case MESSAGE_FLOAT: printer_real(printer, (double)real.as_float, true); break;
+    case MESSAGE_INT32:
+    case MESSAGE_SFIXED32: (void)buffer_print(printer->to, "%" PRId32, (int32_t)bits); break;
+    case MESSAGE_SINT32: (void)buffer_print(printer->to, "%" PRId32, (int32_t)zigzag); break;
+    case MESSAGE_UINT32:
+    case MESSAGE_FIXED32: (void)buffer_print(printer->to, "%" PRIu32, (uint32_t)bits); break;
+    case MESSAGE_INT64:
+    case MESSAGE_SFIXED64: (void)buffer_print(printer->to, "\"%" PRId64 "\"", (int64_t)bits); break;
+    case MESSAGE_SINT64: (void)buffer_print(printer->to, "\"%" PRId64 "\"", zigzag); break;
+    case MESSAGE_UINT64:
+    case MESSAGE_FIXED64: (void)buffer_print(printer->to, "\"%" PRIu64 "\"", bits); break;
+    case MESSAGE_BOOL: printer_text(printer, bits != 0 ? "true" : "false"); break;
+    case MESSAGE_STRING: printer_string(printer, message_bytes(value)); break;
+    case MESSAGE_BYTES: printer_base64(printer, message_bytes(value)); break;
+    case MESSAGE_ENUM: printer_enum(printer, field->type, (int32_t)bits); break;
+    case MESSAGE_NESTED: printer_message(printer, field->type, message_bytes(value)); break;
+    default: printer_fail(printer, JSON_MALFORMED);
+    }
+}
+
+/* --- fields --- */
+
+static void printer_packed(struct printer *printer, const struct message_field *field, struct slice packed)
+{
+    struct lockstep_wire wire = lockstep_wire_of(packed.data, packed.size);
+    struct lockstep_wire_field item = {.number = field->number, .type = printer_wire_type(field->kind)};
+    const unsigned fixed_bytes = item.type == LOCKSTEP_WIRE_FIXED64 ? sizeof(uint64_t) : sizeof(uint32_t);
+
+    while (wire.at != wire.end && printer->problem == NULL) {
+        const bool is_read = item.type == LOCKSTEP_WIRE_VARINT
+                                 ? lockstep_wire_take_varint(&wire, &item.value)
+                                 : lockstep_wire_take_fixed(&wire, fixed_bytes, &item.value);
+        if (!is_read) printer_fail(printer, JSON_MALFORMED);
+
+        printer_separate(printer);
+        printer_value(printer, field, item);
+    }
+}
+
+static void printer_map_entry(struct printer *printer, const struct message_type *type, struct slice entry)
+{
+    struct message_field key;
+    struct message_field value;
+    if (!message_field_find(type, 1, &key) || !message_field_find(type, 2, &value)) return;
+
+    /* A key is always a string, which a 64-bit number is already. */
+    const bool is_wide = printer_wire_type(key.kind) == LOCKSTEP_WIRE_FIXED64 || key.kind == MESSAGE_INT64 ||
+                         key.kind == MESSAGE_UINT64 || key.kind == MESSAGE_SINT64;
+    const char *quote = key.kind == MESSAGE_STRING || is_wide ? "" : "\"";
+
+    printer_separate(printer);
+    printer_text(printer, quote);
+    printer_value(printer, &key, message_last(entry, key.number));
+    printer_text(printer, quote);
+    printer_text(printer, ":");
+    printer_value(printer, &value, message_last(entry, value.number));
+}
+
+static void printer_repeated(struct printer *printer, const struct message_field *field, struct slice message)
+{
+    struct message_type type;
+    const bool is_map = field->kind == MESSAGE_NESTED && printer_find_type(printer, field->type, &type) &&
+                        message_type_is_map_entry(&type);
+    struct lockstep_wire wire = lockstep_wire_of(message.data, message.size);
+
+    printer_text(printer, is_map ? "{" : "[");
+    for (struct lockstep_wire_field item; printer->problem == NULL && message_next(&wire, field->number, &item);) {
+        if (is_map) {
+            printer_map_entry(printer, &type, message_bytes(item));
+        } else if (item.type == LOCKSTEP_WIRE_BYTES && printer_wire_type(field->kind) != LOCKSTEP_WIRE_BYTES) {
+            printer_packed(printer, field, message_bytes(item));
+        } else {
+            printer_separate(printer);
+            printer_value(printer, field, item);
+        }
+    }
+    printer_text(printer, is_map ? "}" : "]");
+}
+
+/* Print the value of a field without its name, even if it is not set. */
+static void printer_field(struct printer *printer, const struct message_field *field, struct slice message)
+{
+    if (field->is_repeated)
+        printer_repeated(printer, field, message);
+    else
+        printer_value(printer, field, message_last(message, field->number));
+}
+
+/* Find the lowest number above field->number that is known and occurs in the message. */
+static bool printer_next_field(struct printer *printer, const struct message_type *type, struct slice message,
+                               struct message_field *field)
+{
+    struct lockstep_wire wire = lockstep_wire_of(message.data, message.size);
+    struct lockstep_wire_field item;
+    const uint32_t previous = field->number;
+    uint32_t lowest = UINT32_MAX;
+
+    int rc;
+    while ((rc = lockstep_wire_next(&wire, &item)) == 1)
+        if (item.number > previous && item.number < lowest && message_field_find(type, item.number, field))
+            lowest = item.number;
+
+    if (rc != 0) printer_fail(printer, JSON_MALFORMED);
+    return lowest != UINT32_MAX && printer->problem == NULL;
+}
+
+static void printer_fields(struct printer *printer, const struct message_type *type, struct slice message)
+{
+    for (struct message_field field = {0}; printer_next_field(printer, type, message, &field);) {
+        const struct lockstep_wire_field last = message_last(message, field.number);
+        if (!field.is_repeated && !field.has_presence && last.value == 0 && last.count == 0) continue;
+
+        printer_separate(printer);
+        printer_string(printer, field.name);
+        printer_text(printer, ":");
+        printer_field(printer, &field, message);
+    }
+}
+
+/* --- the well-known types --- */
+
+/* A fraction has 0, 3, 6 or 9 digits. */
+static void printer_nanos(struct printer *printer, int64_t nanos)
+{
+    int digits = 9;
+    for (; nanos != 0 && nanos % 1000 == 0; nanos /= 1000) digits -= 3;
+    if (nanos != 0) (void)buffer_print(printer->to, ".%0*" PRId64, digits, nanos);
+}
+
+static int64_t printer_days_in_month(int64_t year, int month)
+{
+    static const uint8_t days[] = {31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31};
+    const bool is_leap_year = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+    return days[month] + (month == 1 && is_leap_year ? 1 : 0);
+}
+
+/* gmtime_r() would read the time zone's files, which a confined process cannot. */
+static void printer_timestamp(struct printer *printer, const struct message_type *type, struct slice message)
+{
+    enum { DAYS_PER_400_YEARS = 146097 };
+    const int64_t first_second = -62135596800; /* of the year 1 */
+    const int64_t last_second = 253402300799;  /* of the year 9999 */
+    const int64_t seconds = (int64_t)message_last(message, 1).value;
+    const int32_t nanos = (int32_t)message_last(message, 2).value;
+    (void)type;
+    if (seconds < first_second || seconds > last_second || nanos < 0 || nanos >= NANOS_PER_SECOND) {
+        printer_fail(printer, "a Timestamp is out of range");
+        return;
+    }
+
+    const int time = (int)((seconds - first_second) % SECONDS_PER_DAY);
+    int64_t days = (seconds - first_second) / SECONDS_PER_DAY;
+    int64_t year = 1 + days / DAYS_PER_400_YEARS * 400;
+    int month = 0;
+    for (days %= DAYS_PER_400_YEARS; days >= printer_days_in_month(year, month);) {
+        days -= printer_days_in_month(year, month);
+        month = (month + 1) % 12;
+        if (month == 0) year++;
+    }
+
+    (void)buffer_print(printer->to, "\"%04d-%02d-%02dT%02d:%02d:%02d", (int)year, month + 1, (int)days + 1, time / 3600,
+                       time / 60 % 60, time % 60);
+    printer_nanos(printer, nanos);
+    printer_text(printer, "Z\"");
+}
+
+static void printer_duration(struct printer *printer, const struct message_type *type, struct slice message)
+{
+    const int64_t seconds = (int64_t)message_last(message, 1).value;
+    const int64_t nanos = (int32_t)message_last(message, 2).value;
+    const uint64_t whole = seconds < 0 ? 0 - (uint64_t)seconds : (uint64_t)seconds;
+    (void)type;
+    if (llabs(nanos) >= NANOS_PER_SECOND) printer_fail(printer, "a Duration is out of range");
+
+    (void)buffer_print(printer->to, "\"%s%" PRIu64, seconds < 0 || nanos < 0 ? "-" : "", whole);
+    printer_nanos(printer, llabs(nanos));
+    printer_text(printer, "s\"");
+}
+
+/* The paths are joined with commas, and written in lower camel case. */
+static void printer_field_mask(struct printer *printer, const struct message_type *type, struct slice message)
+{
+    struct lockstep_wire wire = lockstep_wire_of(message.data, message.size);
+    struct buffer paths;
+    (void)type;
+    buffer_open(&paths, 2 * message.size + 1);
+
+    for (struct lockstep_wire_field path; message_next(&wire, 1, &path);) {
+        if (buffer_count(&paths) > 0) (void)buffer_append(&paths, ",", 1);
+        for (size_t i = 0; i < path.count; i++) {
+            const uint8_t letter = i > 0 && path.bytes[i - 1] == '_' ? (uint8_t)toupper(path.bytes[i]) : path.bytes[i];
+            if (letter != '_') (void)buffer_append(&paths, &letter, 1);
+        }
+    }
+
+    printer_string(printer, slice_of_bytes(buffer_bytes(&paths), buffer_count(&paths)));
+    printer->to->incomplete |= paths.incomplete;
+    buffer_close(&paths);
+}
+
+/* A wrapper, a Struct or a ListValue is printed as its only field. */
+static void printer_only_field(struct printer *printer, const struct message_type *type, struct slice message)
+{
+    struct message_field field;
+    if (message_field_find(type, 1, &field)) printer_field(printer, &field, message);
+}
+
+static void printer_dynamic_value(struct printer *printer, const struct message_type *type, struct slice message)
+{
+    struct message_field field = {0};
+    if (printer_next_field(printer, type, message, &field))
+        printer_field(printer, &field, message);
+    else
+        printer_text(printer, "null");
+}
+
+static void printer_any(struct printer *printer, const struct message_type *type, struct slice message);
+
+static const struct special_type {
+    const char *name;
+    void (*print)(struct printer *printer, const struct message_type *type, struct slice message);
+} special_types[] = {
+    {"google.protobuf.Any", printer_any},
+    {"google.protobuf.BoolValue", printer_only_field},
+    {"google.protobuf.BytesValue", printer_only_field},
+    {"google.protobuf.DoubleValue", printer_only_field},
+    {"google.protobuf.Duration", printer_duration},
+    {"google.protobuf.FieldMask", printer_field_mask},
+    {"google.protobuf.FloatValue", printer_only_field},
+    {"google.protobuf.Int32Value", printer_only_field},
+    {"google.protobuf.Int64Value", printer_only_field},
+    {"google.protobuf.ListValue", printer_only_field},
+    {"google.protobuf.StringValue", printer_only_field},
+    {"google.protobuf.Struct", printer_only_field},
+    {"google.protobuf.Timestamp", printer_timestamp},
+    {"google.protobuf.UInt32Value", printer_only_field},
+    {"google.protobuf.UInt64Value", printer_only_field},
+    {"google.protobuf.Value", printer_dynamic_value},
+};
+
+static const struct special_type *printer_find_special(struct slice name)
+{
+    for (size_t i = 0; i < sizeof special_types / sizeof special_types[0]; i++)
+        if (slice_is(name, special_types[i].name)) return &special_types[i];
+    return NULL;
+}
+
+static void printer_any(struct printer *printer, const struct message_type *type, struct slice message)
+{
+    const struct slice url = message_bytes(message_last(message, 1));
+    const struct slice packed = message_bytes(message_last(message, 2));
+    (void)type;
+    if (url.size == 0) {
+        printer_text(printer, "{}");
+        return;
+    }
+
+    const char *slash = memrchr(url.data, '/', url.size);
+    const struct slice name = slash != NULL ? slice_between(slash + 1, url.data + url.size) : url;
+    printer_text(printer, "{\"@type\":");
+    printer_string(printer, url);
+
+    struct message_type packed_type;
+    if (printer_find_special(name) != NULL) {
+        printer_text(printer, ",\"value\":");
+        printer_message(printer, name, packed);
+    } else if (printer_find_type(printer, name, &packed_type)) {
+        printer_fields(printer, &packed_type, packed);
+    }
+    printer_text(printer, "}");
+}
+
+/* --- messages --- */
+
+static void printer_message(struct printer *printer, struct slice type_name, struct slice message)
+{
+    struct message_type type;
+    if (printer->depth == JSON_NESTING_MAX) printer_fail(printer, "the message is nested too deeply");
+    if (printer->to->incomplete || printer->problem != NULL || !printer_find_type(printer, type_name, &type)) return;
+
+    const struct special_type *special = printer_find_special(type_name);
+    printer->depth++;
+    if (special != NULL) {
+        special->print(printer, &type, message);
+    } else {
+        printer_text(printer, "{");
+        printer_fields(printer, &type, message);
+        printer_text(printer, "}");
+    }
+    printer->depth--;
+}
+
+const char *message_json_print(struct slice descriptors, struct slice type, struct slice message, struct buffer *to)
+{
+    struct printer printer = {.descriptors = descriptors, .to = to};
+    printer_message(&printer, type, message);
+
+    if (to->incomplete) printer_fail(&printer, "the JSON is too large");
+    return printer.problem;
+}

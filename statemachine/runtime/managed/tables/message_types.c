@@ -1,0 +1,126 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* message_types.c - see message_types.h. */
+#include "statemachine/runtime/managed/tables/message_types.h"
+
+/* The numbers of descriptor.proto. */
+enum {
+    DESCRIPTOR_NAME = 1,
+    SET_FILE = 1,
+    FILE_PACKAGE = 2,
+    FILE_MESSAGE = 4,
+    FILE_ENUM = 5,
+    FILE_SYNTAX = 12,
+    TYPE_FIELD = 2,
+    TYPE_MESSAGE = 3,
+    TYPE_ENUM = 4,
+    TYPE_OPTIONS = 7,
+    OPTIONS_MAP_ENTRY = 7,
+    FIELD_NUMBER = 3,
+    FIELD_LABEL = 4,
+    FIELD_KIND = 5,
+    FIELD_TYPE = 6,
+    FIELD_ONEOF = 9,
+    LABEL_REPEATED = 3,
+    ENUM_VALUE = 2,
+    VALUE_NUMBER = 2,
+};
+
+bool message_next(struct lockstep_wire *wire, uint32_t number, struct lockstep_wire_field *ret)
+{
+    while (lockstep_wire_next(wire, ret) == 1)
+        if (ret->number == number) return true;
+    return false;
+}
+
+struct lockstep_wire_field message_last(struct slice message, uint32_t number)
+{
+    struct lockstep_wire wire = lockstep_wire_of(message.data, message.size);
+    struct lockstep_wire_field last = {0};
+    for (struct lockstep_wire_field field; message_next(&wire, number, &field);) last = field;
+    return last;
+}
+
+/* Find the item of a repeated field that has this name. */
+static bool message_find_named(struct slice scope, uint32_t number, struct slice name, struct slice *ret)
+{
+    struct lockstep_wire wire = lockstep_wire_of(scope.data, scope.size);
+    for (struct lockstep_wire_field item; message_next(&wire, number, &item);) {
+        if (!slice_equals(message_bytes(message_last(message_bytes(item), DESCRIPTOR_NAME)), name)) continue;
+
+        *ret = message_bytes(item);
+        return true;
+    }
+    return false;
+}
+
+/* name  without the package */
+static bool message_find_in_file(struct slice file, struct slice name, struct slice *ret)
+{
+    struct slice scope = file;
+    for (bool is_nested = false; name.size > 0; is_nested = true) {
+        const struct slice word = slice_split(&name, '.');
+        if (!message_find_named(scope, is_nested ? TYPE_MESSAGE : FILE_MESSAGE, word, &scope) &&
+            !message_find_named(scope, is_nested ? TYPE_ENUM : FILE_ENUM, word, &scope))
+            return false;
+    }
+
+    *ret = scope;
+    return true;
+}
+
+bool message_type_find(struct slice descriptors, struct slice name, struct message_type *ret)
+{
+    struct lockstep_wire wire = lockstep_wire_of(descriptors.data, descriptors.size);
+
+    for (struct lockstep_wire_field item; message_next(&wire, SET_FILE, &item);) {
+        const struct slice file = message_bytes(item);
+        const struct slice package = message_bytes(message_last(file, FILE_PACKAGE));
+        const size_t skipped = package.size > 0 ? package.size + 1 : 0;
+        if (name.size <= skipped || memcmp(name.data, package.data, package.size) != 0) continue;
+        if (skipped > 0 && name.data[package.size] != '.') continue;
+        if (!message_find_in_file(file, slice_of_bytes(name.data + skipped, name.size - skipped), &ret->descriptor))
+            continue;
+
+        ret->is_proto3 = slice_is(message_bytes(message_last(file, FILE_SYNTAX)), "proto3");
+        return true;
+    }
+    return false;
+}
+
+bool message_type_is_map_entry(const struct message_type *type)
+{
+    const struct slice options = message_bytes(message_last(type->descriptor, TYPE_OPTIONS));
+    return message_last(options, OPTIONS_MAP_ENTRY).value != 0;
+}
+
+bool message_field_find(const struct message_type *type, uint32_t number, struct message_field *ret)
+{
+    struct lockstep_wire wire = lockstep_wire_of(type->descriptor.data, type->descriptor.size);
+
+    for (struct lockstep_wire_field item; message_next(&wire, TYPE_FIELD, &item);) {
+        const struct slice field = message_bytes(item);
+        if (message_last(field, FIELD_NUMBER).value != number) continue;
+
+        *ret = (struct message_field){.number = number,
+                                      .kind = (enum message_kind)message_last(field, FIELD_KIND).value,
+                                      .name = message_bytes(message_last(field, DESCRIPTOR_NAME)),
+                                      .type = message_bytes(message_last(field, FIELD_TYPE)),
+                                      .is_repeated = message_last(field, FIELD_LABEL).value == LABEL_REPEATED};
+        (void)slice_split(&ret->type, '.');
+
+        /* An `optional` field of proto3 is in a oneof of its own. */
+        const bool is_in_oneof = message_last(field, FIELD_ONEOF).number != 0;
+        ret->has_presence = !type->is_proto3 || is_in_oneof || ret->kind == MESSAGE_NESTED;
+        return true;
+    }
+    return false;
+}
+
+struct slice message_enum_name(const struct message_type *type, int32_t value)
+{
+    struct lockstep_wire wire = lockstep_wire_of(type->descriptor.data, type->descriptor.size);
+    for (struct lockstep_wire_field item; message_next(&wire, ENUM_VALUE, &item);)
+        if ((int32_t)message_last(message_bytes(item), VALUE_NUMBER).value == value)
+            return message_bytes(message_last(message_bytes(item), DESCRIPTOR_NAME));
+    return slice_of("");
+}

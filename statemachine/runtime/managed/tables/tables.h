@@ -1,0 +1,106 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* tables.h - what the managed runtime calls in the engine of lockstep/table.h. README.md has the rules.
+ * Thread: the state machine thread. No call may be open, unless a function says so. After a fault, call.failure is
+ * negative. */
+#ifndef LOCKSTEP_STATEMACHINE_RUNTIME_MANAGED_TABLES_TABLES_H
+#define LOCKSTEP_STATEMACHINE_RUNTIME_MANAGED_TABLES_TABLES_H
+
+#include "base/buffer.h"
+#include "lockstep/table.h"
+#include "statemachine/runtime/background/background.h"
+
+struct managed;
+
+/* The entries of one row in one index: sorted, and each only once. */
+struct entry_list {
+    struct buffer bytes, items;
+    const struct lockstep_bytes *entries; /* in `items`; they point into `bytes` */
+    size_t count;
+};
+
+/* The position of a pass that compares all rows with their indexes. */
+struct table_pass {
+    size_t table;
+    uint64_t entry_counts[LOCKSTEP_INDEXES_MAX]; /* that the table's rows so far should have */
+    size_t cursor_bytes;
+    uint8_t cursor[LOCKSTEP_STATE_KEY_BYTES_MAX];
+};
+
+/* A part of struct managed. None of this is replicated. */
+struct table_engine {
+    const struct lockstep_schema *schema; /* never NULL */
+    size_t table_count;
+    bool has_indexes;
+    uint64_t step_cost; /* a row, an entry and a KiB of a row each cost 1 */
+    struct lockstep_state_calls calls;
+    const struct lockstep_state_calls *map_calls; /* those of call.c, which know no indexes */
+    struct background_hooks hooks;
+
+    uint64_t due_ns;           /* no index has work before this time; NEVER = all are ready */
+    uint64_t stepped_position; /* of the last tick that has made a step */
+    struct entry_list before, after;
+    const void *decoded; /* the row that lockstep_table_put() is passing to lockstep_put(); otherwise NULL */
+
+    /* During tables_browse(). */
+    const struct lockstep_table_spec *browsed;
+    struct buffer json;
+
+    /* For the dry run. */
+    char finding[WHY_BYTES]; /* what the steps during the upgrade have found; "" = nothing */
+    struct table_pass pass;
+};
+
+/* --- schema.c --- */
+
+/* The schema of a definition; an empty one if it has none. */
+const struct lockstep_schema *schema_of(const struct lockstep_managed *definition);
+
+/* Returns 0, or LOCKSTEP_EINVAL with the schema's mistake in `why`. */
+int schema_check(const struct lockstep_schema *schema, char *why, size_t why_capacity);
+
+/* --- engine.c --- */
+
+/* Add the engine's functions to those of the author's calls and of the ticks. */
+void table_engine_open(struct managed *managed);
+void table_engine_close(struct managed *managed);
+
+/* --- upgrade.c --- */
+
+/* Record in the counts of a snapshot that the indexes match its pairs. */
+void indexes_seal(const struct managed *managed, struct background_state *counts);
+
+/* Adapt the catalog to the schema, unless this build has written the state. Returns whether it has done so, in which
+ * case indexes_settle() must follow. convert() may run in between. */
+bool indexes_adopt(struct managed *managed);
+
+/* Make the first steps of each index, which is all that a small table needs. Returns 0, or a negative fault. */
+int indexes_settle(struct managed *managed);
+
+/* --- background.c --- */
+
+/* If the dead letter has stopped an index, continue that index, set *ret_code as for any request, and return true. */
+bool indexes_resend(struct managed *managed, uint64_t id, int32_t *ret_code);
+
+/* Add the unfinished indexes to the backfills. */
+void indexes_report(struct managed *managed, struct application *ret);
+
+/* Compute tables.due_ns from the catalog, for example because a dead letter is gone. */
+void indexes_schedule(struct managed *managed);
+
+/* --- check.c --- */
+
+/* Compare all rows with their indexes, in the open call. Rejects that call if they differ. */
+void tables_check_all(struct managed *managed);
+
+/* Whether the dry run has rows left to compare. */
+bool tables_need_check(const struct managed *managed);
+
+/* Compare the next rows, as check_rows() of struct lockstep_runtime does. */
+int tables_check_rows(struct managed *managed, struct runtime_check *ret);
+
+/* --- browse.c --- */
+
+/* Offer the tables and their rows as JSON, in the open call. */
+void tables_browse(struct managed *managed, struct lockstep_page *page);
+
+#endif

@@ -1,0 +1,181 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tables and indexes on real nodes, and the C++ wrapper in the kit. test_tutorial.py follows their guide.
+
+LOCKSTEP_TABLE_ROWS   the size of the table in LargeTable (default: 300,000; at full length 1,000,000)
+"""
+
+import itertools
+import os
+import shutil
+import threading
+import time
+from concurrent import futures
+
+import grpc
+
+from harness import settings
+from harness.case import main, say
+from harness.cluster import until
+from test_languages import LanguageCase
+from test_machine import MachineCase, build
+
+SOURCES = settings.SOURCE / "tests/system/tables"
+NO_INDEX, CUSTOMER, CHANGED, UNIQUE = range(4)
+CUSTOMERS = 1000
+
+
+class OrdersCase(MachineCase):
+    def version(self, index):
+        return build(SOURCES / "orders.c", f"{self.directory}/{index}.so", "-O1", f"-DINDEX={index}")
+
+
+class Upgrades(OrdersCase):
+    ROWS = 5000  # more than an upgrade indexes by itself
+
+    def start(self, index):
+        self.nodes = self.cluster(nodes=1, machine=self.version(index))
+        self.nodes.start_steady()
+        self.lockstep("propose", f"fill 0 {self.ROWS}")
+
+    def count(self, customer):
+        try:
+            return self.nodes["n1"].client.query(b"%d" % customer).reply
+        except grpc.RpcError:
+            return None
+
+    def test_a_changed_function_is_rejected_or_else_rebuilt_although_the_version_text_stays(self):  # TB3
+        self.start(CUSTOMER)
+        self.lockstep("propose", "put 999999 5 1000000000")
+        upgrade = ("machine", "upgrade", self.version(CHANGED))
+        self.assertRegex(self.lockstep(*upgrade, code=5), r"(?s)does not match order/000999999.*under a new name")
+
+        self.lockstep(*upgrade, "--force", "--detach")
+        until(lambda: self.count(CUSTOMERS) == b"1", settings.timeout(60), "the index is rebuilt")
+        self.assertEqual(self.count(5), b"5")
+
+    def test_a_duplicate_stops_the_build_until_a_row_is_fixed(self):
+        self.start(NO_INDEX)
+        self.lockstep("propose", "put 999999 5 7")
+        shown = self.lockstep("machine", "upgrade", self.version(UNIQUE), code=6)
+        self.assertIn("order_invoice has stopped", shown)
+        self.assertNotIn("no way back", shown)
+        self.assertTrue(self.nodes["n1"].overview().application.backfills[0].stopped)
+        self.assertIn("order.invoice is still being built", self.lockstep("query", "7", code=5))
+        self.assertIn("index order.invoice: order/000000007 and order/000999999 have", self.lockstep("dead-letters"))
+
+        self.lockstep("propose", "put 999999 5 999999")
+        self.lockstep("dead-letters", "--again", "all")
+        until(lambda: self.count(999999) == b"1", settings.timeout(60), "the index is built")
+
+
+class Wrapper(LanguageCase):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        shutil.copytree(SOURCES, cls.folder, dirs_exist_ok=True)
+        cls.shell("lockstep machine build wrapper.cpp notes.proto --flags='-O0 -Wall -Wextra -Wshadow'")
+
+    def test_keys_ranges_and_failures(self):
+        self.converse(
+            "wrapper.so",
+            [
+                ("fill", "filled"),
+                ("keys", "equal"),
+                ("ranks", "-1,9,10,"),
+                ("reverse", "10,9,-1,"),
+                ("bounds", "-1,9,"),
+                ("tags", "10,10,-1,"),
+                ("lines", "-1,9,10,"),
+                ("page", "2"),
+                ("count", "2"),
+                ("duplicate", "refused (code 6): another row has the same key in the unique index note.number"),
+                ("? .rows note/b", 'b {"kind":"URGENT","rank":-1,"tags":["y"]}'),
+                ("erase", "erased"),
+                ("count", "1"),
+            ],
+        )
+        self.assertIn("the index note.number fails for note/e", self.machine("run wrapper.so", "throw\n"))
+
+    def test_the_kit_finds_an_any_that_is_packed_without_lockstep(self):
+        self.machine("test wrapper.so - --rounds 1 --seed 1", "fill\npack\nerase\ntags\n")
+        self.assertEqual(self.failure("wrapper.so", "PackFrom\n")["probe"], "processes")
+
+
+class LargeTable(OrdersCase):
+    """Prints how long the build takes, and how long commands wait meanwhile."""
+
+    ROWS = int(os.environ.get("LOCKSTEP_TABLE_ROWS") or (1_000_000 if settings.FULL else 300_000))
+    BATCH = 10_000
+
+    def write_until(self, done):
+        """Move new rows between two customers, one command at a time. Returns the start and the wait of each."""
+        waits = []
+        for number in itertools.count():
+            began = time.monotonic()
+            self.writer.write(b"put %d %d 0" % (self.ROWS + number % 100, CUSTOMERS + number // 100 % 2))
+            waits.append((began, time.monotonic() - began))
+            if done.is_set() and number >= 100:
+                return waits
+
+    def progress(self):
+        backfills = self.writer.overview().application.backfills
+        return backfills[0].done if backfills else None
+
+    def test_an_index_is_built_on_disk_under_load_although_the_leader_is_killed(self):
+        memtable = min(64 << 20, max(1 << 20, self.ROWS * 16))
+        storage = {"memtable": f"{memtable}B", "snapshot_after": "64MiB"}
+        self.nodes = self.cluster(machine=self.version(NO_INDEX), sections={"storage": storage})
+        leader = self.nodes.start().settled()
+        indexed = self.version(CUSTOMER)
+
+        self.lockstep("state", "quota", f"{self.ROWS * 400}B")
+        for first in range(0, self.ROWS, self.BATCH):
+            leader.write(b"fill %d %d" % (first, min(self.BATCH, self.ROWS - first)))
+        self.assertTrue(list(leader.data.rglob("*.sst")))
+
+        leader = self.nodes.settled()
+        self.writer = self.nodes.followers(leader)[0]
+        done = threading.Event()
+        patience = settings.timeout(60 + self.ROWS / 5000)
+        with futures.ThreadPoolExecutor(1) as pool:
+            load = pool.submit(self.write_until, done)
+            try:
+                began = time.monotonic()
+                self.lockstep("machine", "upgrade", indexed, "--detach", "--confirm", self.nodes.name)
+                switched = time.monotonic()
+
+                until(lambda: self.progress() is not None, patience, "the build is shown", pause=0.01)
+                until(lambda: (self.progress() or self.ROWS) > self.ROWS // 10, patience, "it advances", pause=0.01)
+                killed, killed_at = time.monotonic(), self.progress()
+                leader.kill()
+                self.nodes.leader(among=self.nodes.running())
+                recovered = time.monotonic()
+
+                until(lambda: self.progress() is None, patience, "the build ends")
+                ended = time.monotonic()
+            finally:
+                done.set()
+            waits = load.result()
+
+        def count(customer):
+            return int(self.writer.read(b"%d" % customer).reply)
+
+        self.assertEqual(count(CUSTOMERS) + count(CUSTOMERS + 1), 100)
+        self.assertEqual(count(0), len(range(0, self.ROWS, CUSTOMERS)))
+        leader.start()
+        self.nodes.wait_hashes(patience)
+
+        def longest_ms(first, last):
+            return 1000 * max((wait for start, wait in waits if first <= start < last), default=0)
+
+        # The command that was under way at the kill belongs to the failover.
+        failover = max(start for start, _ in waits if start <= killed)
+        building_ms = max(longest_ms(switched, failover), longest_ms(recovered, ended))
+        say(f"{self.ROWS:,} rows: dry run and switch {switched - began:.1f} s, build {ended - switched:.1f} s")
+        say(f"the leader was killed at row {killed_at}; the longest waits of {len(waits):,} commands:")
+        say(f"  dry run and switch {longest_ms(began, switched):.0f} ms, build {building_ms:.0f} ms")
+        say(f"  failover {longest_ms(failover, recovered):.0f} ms")
+
+
+if __name__ == "__main__":
+    main()
