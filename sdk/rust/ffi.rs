@@ -138,6 +138,7 @@ pub struct lockstep_host {
     pub shows_faults: *const c_void,
     pub record_stack: Option<unsafe extern "C" fn(*mut c_void)>,
     pub run_traced: *const c_void,
+    pub key_retention_ns: *const c_void,
 }
 
 #[repr(C)]
