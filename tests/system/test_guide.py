@@ -9,10 +9,43 @@ import signal
 
 from harness import conda, process, settings
 from harness.case import main
-from harness.guides import VARYING, VARYING_WITH_UPGRADES, GuideCase, blurred, code_blocks, steps
+from harness.guides import VARYING, VARYING_WITH_UPGRADES, GuideCase, blurred, code_blocks, guide_blocks, steps
 from harness.waiting import until
 
 PYTHON_PLUGIN = '--plugin=protoc-gen-grpc="$(command -v grpc_python_plugin)"'
+LEASES_TEST = """
+#include <cassert>
+#include <map>
+#include <set>
+#include <string>
+#include <vector>
+
+#include <lockstep/machine.h>
+
+RECIPE
+
+int main()
+{
+    constexpr uint64_t kSecond = 1'000'000'000;
+    Leases leases;
+    const auto expire = [&](uint64_t time_s, uint64_t resumed_s) {
+        lockstep_command tick = {};
+        tick.time_ns = time_s * kSecond;
+        tick.resumed_ns = resumed_s * kSecond;
+        return leases.Expire(tick);
+    };
+
+    leases.Renew("ada", 10 * kSecond);
+    leases.Renew("bob", 10 * kSecond);
+    leases.Renew("ada", 11 * kSecond);
+    assert(expire(12, 0) == std::vector<std::string>{"bob"});
+
+    assert(expire(60, 60).empty());
+    assert(leases.DueNs() == 62 * kSecond);
+    assert(expire(62, 60) == std::vector<std::string>{"ada"});
+    assert(leases.DueNs() == UINT64_MAX);
+}
+"""
 
 
 class GettingStarted(GuideCase):
@@ -273,6 +306,11 @@ class Plain(GuideCase):
         self.stop_local()
         for quoted in code_blocks(self.document, "c"):
             self.assertIn(quoted, pathlib.Path(self.directory, "total.c").read_text())
+
+    def test_a_lease_ends_unless_it_is_renewed_or_the_cluster_was_down(self):
+        (leases,) = guide_blocks("plain-machine.md", "Cancelling the orders of a vanished client", "cpp")
+        pathlib.Path(self.directory, "leases.cpp").write_text(LEASES_TEST.replace("RECIPE", leases))
+        self.follow([('c++ -std=c++20 -Wall -Werror -I"$TREE/sdk/include" leases.cpp -o leases && ./leases', "")])
 
 
 class Service(GuideCase):
