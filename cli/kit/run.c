@@ -13,6 +13,7 @@
 #include <fcntl.h>
 #include <inttypes.h>
 #include <stdlib.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/text.h"
@@ -245,6 +246,25 @@ const char *prompt_print(FILE *to, const struct cli *cli, const struct script_ru
     return is_valid ? NULL : why;
 }
 
+bool prompt_events_are_too_large(const struct interaction *interaction, char why[WHY_BYTES])
+{
+    /* As in server/watch/history.c, with the default of limits.ring. */
+    enum { HISTORY_BYTES = 32 << 20, EVENT_OVERHEAD_BYTES = 24 };
+    if (interaction->kind == INTERACTION_QUERY) return false;
+
+    uint64_t bytes = 0;
+    struct slice events = interaction_result(interaction).body;
+    for (struct kit_message event; kit_message_take(&events, &event);)
+        bytes += EVENT_OVERHEAD_BYTES + roundup(event.head.size + event.body.size, sizeof(uint64_t));
+    if (bytes < HISTORY_BYTES) return false;
+
+    (void)reason_format(why,
+                        "the events of one command take %s, but watchers get only half of limits.ring, which is "
+                        "32 MiB by default",
+                        text_about_bytes(bytes).text);
+    return true;
+}
+
 /* Whether an interaction from `first` on has broken an invariant that held before; `why` then has the reason. Only
  * the transition counts, or every later line would fail, too. */
 static bool prompt_breaks_invariant(const struct script_runner *runner, size_t first, char why[WHY_BYTES])
@@ -297,6 +317,11 @@ int prompt_run_line(struct prompt *prompt, const char *line, unsigned number)
     if (!is_valid) return cli_fail(cli, EXIT_USAGE, where, "", "%s", why);
     if (!cli->json) fputs(expectations->output, stdout);
     fflush(stdout);
+
+    char warning[WHY_BYTES];
+    for (size_t at = first; at < HISTORY_COUNT(*runner); at++)
+        if (prompt_events_are_too_large(&HISTORY(*runner)[at], warning))
+            cli_complain(where, warning, "spread the work over several commands, or raise limits.ring");
 
     if (is_alive && mistake != NULL)
         return cli_fail(cli, EXIT_FAILED, where, "'lockstep machine test' explains this mistake", "%s", mistake);

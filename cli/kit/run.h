@@ -22,5 +22,8 @@ int prompt_run_line(struct prompt *prompt, const char *line, unsigned number);
  * mistake that the machine has made in the interaction, or NULL. */
 const char *prompt_print(FILE *to, const struct cli *cli, const struct script_runner *runner,
                          const struct interaction *interaction, unsigned line_number, char why[WHY_BYTES]);
+/* Whether a node with the default settings could not show the events of an interaction to watchers. Only then is `why`
+ * written. */
+bool prompt_events_are_too_large(const struct interaction *interaction, char why[WHY_BYTES]);
 
 #endif

@@ -17,6 +17,7 @@
 #include "cli/kit/check.h"
 #include "kit/harness/debugger.h"
 #include "kit/testing/shrink.h"
+#include "cli/kit/run.h"
 #include "cli/kit/simulate.h"
 
 enum {
@@ -52,6 +53,7 @@ struct machine_test {
     uint64_t commands, refusals, ticks, queries, answers, dead_letters;
     uint64_t own_queries, own_answers; /* without the queries that lockstep answers for an operator */
     struct limits_counts limits;
+    char large_events[WHY_BYTES]; /* the warning about them; "" = none */
     struct buffer first_dead_letter;
     struct buffer dead_letter_examples, delayed_dead_letters; /* see dead_letter_examples_add() */
     uint64_t phases_seen[LOCKSTEP_TYPES_MAX];                 /* a bit for each phase */
@@ -232,6 +234,7 @@ static void test_count(struct machine_test *test, const struct interaction *inte
     if (interaction->kind == LOCKSTEP_TICK && !interaction->is_hidden) test->ticks++;
     if (interaction->kind == INTERACTION_QUERY && interaction->deferred_by == 0) test->queries++;
     if (interaction->request == KIND_FINISH) test->answers++;
+    (void)prompt_events_are_too_large(interaction, test->large_events);
 
     const struct service_method *method = interaction_method(&test->machine, interaction);
     if (method != NULL) test->has_answered[method - test->machine.service->methods] |= result.number == 0;
@@ -448,6 +451,7 @@ static void test_print_success(const struct machine_test *test)
                    method_short_name(&test->machine.service->methods[i]));
     if (test->machine.info.has_convert && strcmp(test->old.info.version, test->machine.info.version) == 0)
         printf("warning: both files have the version %s, so convert() does not run\n", test->old.info.version);
+    if (test->large_events[0] != 0) printf("warning: %s\n", test->large_events);
 
     struct pb_dead_letter dead_letter;
     if (test->dead_letters > 0 && pb_read(slice_of_buffer(&test->first_dead_letter), &dead_letter)) {

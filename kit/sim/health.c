@@ -18,6 +18,7 @@ static bool problem_may_last(const struct world *world, const struct overview_pr
     case PROBLEM_KEY_SHARE_NEAR:
     case PROBLEM_KEYS_REJECTED:
     case PROBLEM_DISK_CORRUPT:
+    case PROBLEM_EVENTS_TOO_LARGE:
     case PROBLEM_MACHINE_DEGRADED:
     case PROBLEM_CLOCK_SKEW:
     case PROBLEM_LOG_TIME_AHEAD:

@@ -45,6 +45,7 @@ struct history {
     uint64_t edition;                           /* incremented by a rewind, to invalidate the cursors' offsets */
     log_position newest;                        /* position of the last record's command */
     log_position outcomes_first, outcomes_last; /* only commands in this range need the log; 0, 0 = none */
+    log_position overflow;                      /* see history_last_overflow() */
     struct history_log log;
     uint64_t marks_first, marks_end; /* the valid marks are [marks_first, marks_end), modulo HISTORY_MARKS */
     uint64_t marks_due;              /* a record that ends before this offset changes no mark */
@@ -112,6 +113,11 @@ log_position history_newest(const struct history *history)
     return history->newest;
 }
 
+log_position history_last_overflow(const struct history *history)
+{
+    return history->overflow;
+}
+
 void history_rewind(struct history *history, log_position position)
 {
     lk_assert(position > 0);
@@ -144,7 +150,10 @@ static void history_move_marks(struct history *history, log_position position, u
         history->marks_first++;
 
     /* Marks point only to a command's first record, so that commands are dropped as a whole. */
-    if (position == history->newest || bytes > history->capacity) return;
+    if (position == history->newest || bytes > history->capacity) {
+        if (history->marks_first == history->marks_end) history->overflow = position;
+        return;
+    }
     if (history->marks_first == history->marks_end ||
         history->tail - history_mark(history, history->marks_end - 1).offset >= history->capacity / HISTORY_MARKS)
         history->marks[history->marks_end++ % HISTORY_MARKS] = (struct history_mark){position, history->tail};
@@ -325,6 +334,7 @@ bool history_grow(struct history *history, uint64_t capacity)
     munmap(history->bytes, history_memory_bytes(history->capacity));
     history->bytes = bytes;
     history->capacity = capacity;
+    history->overflow = 0;
 
     /* Thin out the marks, so that HISTORY_MARKS of them cover the larger buffer. */
     uint64_t end = MIN(history->marks_first + 1, history->marks_end);

@@ -72,6 +72,9 @@ log_position history_oldest(const struct history *history, bool commands);
 /* The position of the newest record. */
 log_position history_newest(const struct history *history);
 
+/* The newest command whose records did not fit, and so overwrote each other; 0 = none at the present capacity. */
+log_position history_last_overflow(const struct history *history);
+
 /* Find the cursor's next item, and move the cursor past that item.
  * last    no later command is read; the history must have got all records of this command
  * budget  bytes of work, reduced for every record that is looked at

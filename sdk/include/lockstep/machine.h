@@ -168,8 +168,8 @@ struct lockstep_replies {
      * same on every replica. Both arguments are copied.
      * name    1 to LOCKSTEP_EVENT_NAME_BYTES_MAX bytes; a watcher chooses events by a prefix of the name
      * bytes   at most LOCKSTEP_EVENT_BYTES_MAX
-     * A command may have any number of events, before or after its answer. An event beyond the limits counts as
-     * FATAL. */
+     * A command may have any number of events, before or after its answer, but watchers miss them if together they
+     * exceed half of limits.ring: 32 MiB by default (docs/watch.md). An event beyond the limits above is FATAL. */
     void (*event)(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
                   size_t count);
 

@@ -674,6 +674,20 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Rebuild a plugin that was built before 0.5, and call lockstep_should_return() in long loops of "
                      "C, C++ or Rust. Or send the queries to a follower or a learner, with `--consistency follower`.",
         },
+    [PROBLEM_EVENTS_TOO_LARGE] =
+        {
+            .code = "events_too_large",
+            .level = LEVEL_WARN,
+            .cell = "events too large",
+            .sentence = "The events of one command did not fit into the history of NODE.",
+            .advice = "Raise limits.ring, or spread the work over several commands.",
+            .meaning = "A member keeps recent events in half of limits.ring, and shows a command's events only when "
+                       "the command has finished. These events overwrote each other before then, so their watchers "
+                       "got OUT_OF_RANGE. A cluster that has had no watcher does not report this problem.",
+            .by_itself = "The command was applied normally. The problem is shown for an hour.",
+            .to_do = "`lockstep watch --backup DIR` recovers the events from a continuous backup. For the future, "
+                     "raise limits.ring on all nodes, or let the state machine continue large work in ticks.",
+        },
     [PROBLEM_JOBS_FAILED] =
         {
             .code = "jobs_failed",

@@ -86,6 +86,20 @@ static void corrupt_while_running(bool on)
     }
 }
 
+/* Every command of this cluster has an event that is larger than the history. */
+static void watched_with_large_events(bool on)
+{
+    if (on) {
+        trickle(1);
+        cluster_run(cluster, 5 * SECOND);
+        ck_assert_ptr_null(shown(other, PROBLEM_EVENTS_TOO_LARGE));
+        (void)node_watch_view(cluster_node(cluster, other));
+        trickle(1);
+    } else {
+        sleep_through(HOUR);
+    }
+}
+
 static void log_full(bool on)
 {
     cluster_log_full(cluster, follower, on);
@@ -833,6 +847,7 @@ static const struct {
     {PROBLEM_CALLS_REJECTED, calls_fail, LEVEL_WARN, 1, "cheaper.|lockstep status --clients --to nF:1"},
     {PROBLEM_QUERIES_DELAY_COMMANDS, query_holds_thread, LEVEL_WARN, 1,
      "on nF mostly wait for queries, above all for the method `query`.|Let"},
+    {PROBLEM_EVENTS_TOO_LARGE, watched_with_large_events, LEVEL_WARN, 1, "keeps for watchers.|Raise limits.ring"},
     {PROBLEM_JOBS_FAILED, jobs_given_up, LEVEL_WARN, 1,
      "Queue payments has 5,000 failed jobs, and 2 in other queues.|Fix"},
     {PROBLEM_JOBS_STUCK, no_worker, LEVEL_WARN, 1,
@@ -906,6 +921,7 @@ TEST_LOOP(every_problem_is_shown_and_ends, 0, ROWS(cases))
 {
     enum problem_code code = cases[_i].code;
     begin_with((struct cluster_options){.stops_on_fault = code == PROBLEM_MACHINE_HALTED,
+                                        .event_padding_bytes = code == PROBLEM_EVENTS_TOO_LARGE ? 64 << 10 : 0,
                                         .snapshot_look_ns = code == PROBLEM_DISK_CORRUPT ? SECOND : 0});
     ck_assert_uint_eq(view(other)->problem_count, 0);
 
