@@ -71,6 +71,7 @@ lib_cli = static_library(
   output_headers,
   'client/call.c',
   'client/call_json.c',
+  'client/catch_up.c',
   'client/follow.c',
   'client/input.c',
   'client/methods.c',

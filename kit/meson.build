@@ -8,6 +8,7 @@ lib_kit = static_library(
   'harness/lender.c',
   'harness/message.c',
   'replay/backup_replay.c',
+  'replay/event_replay.c',
   'replay/seek.c',
   'replay/tables.c',
   'testing/calls.c',

@@ -164,7 +164,7 @@ int follow_timeout(const struct follow *follow)
 static void follow_progressed(void *context, const struct lockstep_bookmark *next)
 {
     struct follow *follow = context;
-    (void)next;
+    follow->next = *next;
     follow->heard_ns = cli_now_ns();
     follow->said[0] = 0;
 }
@@ -204,6 +204,7 @@ void follow_watch(struct follow *follow, struct lockstep_client *client, struct 
 
     follow->failure.error = 0;
     follow->heard_ns = 0;
+    follow->next = follow->start;
     follow_take_signals(follow);
 
     int rc = lockstep_watch_open(client, &options, &watch);

@@ -22,6 +22,7 @@ struct follow {
     /* For follow_watch(). */
     void (*begun)(struct follow *follow); /* NULL, or called once, when no later event can be missed */
     uint64_t heard_ns;                    /* of the last response; 0 = none has come */
+    struct lockstep_bookmark next;        /* where a watch would resume */
     struct lockstep_result failure;
     char failure_text[1024];
 };

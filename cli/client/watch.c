@@ -11,10 +11,11 @@
 #include "base/text.h"
 #include "cli/common/entity_text.h"
 #include "clients/c/call.h"
+#include "cli/client/catch_up.h"
 #include "cli/client/follow.h"
 #include "lockstep/machine.h"
 
-enum { EXACT = FOLLOW_FLAGS, UNTIL };
+enum { EXACT = FOLLOW_FLAGS, UNTIL, BACKUP };
 static const struct cli_flag flags[] = {
     [FOLLOW_FROM] = {"from", "POSITION",
                      "start at this command (17), or at one of its events (17.2); default: only new events"},
@@ -24,6 +25,7 @@ static const struct cli_flag flags[] = {
     [EXACT] = {"exact", NULL, "match PREFIX as a whole name: order/42, but not order/420"},
     [UNTIL] = {"until", "PHASE,...",
                "treat PREFIX as an entity address, and exit when the entity reaches one of these phases"},
+    [BACKUP] = {"backup", "DIR", "replay this continuous backup for the events that the members no longer have"},
     {NULL, NULL, NULL},
 };
 
@@ -120,12 +122,10 @@ static void watching_event_came(void *context, const struct lockstep_event *even
     watching_show(w, event, is_entity ? &entity : NULL);
 }
 
-static void watching_follow(struct watching *w)
+static struct lockstep_watch_options watching_options(const struct watching *w)
 {
-    follow_watch(
-        &w->follow, w->client,
-        (struct lockstep_watch_options){
-            .prefix = w->name, .prefix_bytes = strlen(w->name), .exact = w->exact, .event = watching_event_came});
+    return (struct lockstep_watch_options){
+        .prefix = w->name, .prefix_bytes = strlen(w->name), .exact = w->exact, .event = watching_event_came};
 }
 
 /* --- until --- */
@@ -216,7 +216,7 @@ static int watching_read_and_follow(struct watching *w)
     w->follow.begun = first_shard != 0 ? watching_on_begun : NULL;
     w->follow.start = (struct lockstep_bookmark){0};
     w->exit_code = first_shard != 0 ? EXIT_OK : watching_read_entity(w);
-    if (w->exit_code == EXIT_OK) watching_follow(w);
+    if (w->exit_code == EXIT_OK) follow_watch(&w->follow, w->client, watching_options(w));
     return w->exit_code;
 }
 
@@ -243,6 +243,25 @@ static int watching_until(struct watching *w)
     return cli_fail(cli, EXIT_NOT_READY, "watch", "", "%s has not become %s yet", w->shown, w->until);
 }
 
+/* --- backup --- */
+
+/* Implement --backup. cluster_id  of the member that has answered; 0 = not known */
+static int watching_with_backup(struct watching *w, uint64_t cluster_id)
+{
+    const struct cli *cli = w->follow.cli;
+    struct lockstep_result result;
+    uint32_t first_shard = 0;
+    if (w->has_entities && lockstep_client_shards_wait(w->client, &result) != 0)
+        return cli_fail_result(cli, "watch", &result);
+
+    (void)lockstep_client_shard(w->client, 0, &first_shard);
+    if (first_shard != 0) return cli_fail(cli, EXIT_USAGE, "--backup", "", "sharded applications are not supported");
+
+    /* --from 1 needs no cluster id, but the backup must still be this cluster's. */
+    if (w->follow.start.position == 1 && w->follow.start.cluster_id == 0) w->follow.start.cluster_id = cluster_id;
+    return catch_up_watch(&w->follow, w->client, watching_options(w), cli->values[BACKUP]);
+}
+
 static int watching_run(struct cli *cli)
 {
     struct watching w = {.name = cli->word_count > 0 ? cli->words[0] : "", .until = cli->values[UNTIL]};
@@ -257,16 +276,21 @@ static int watching_run(struct cli *cli)
         if (cli->values[flag] != NULL)
             return cli_fail(cli, EXIT_USAGE, "--until", "omit one of them", "it cannot be combined with --%s",
                             flags[flag].name);
+    if (w.until != NULL && cli->values[BACKUP] != NULL)
+        return cli_fail(cli, EXIT_USAGE, "--until", "omit one of them", "it cannot be combined with --backup");
 
     int rc = follow_begin(cli, "events", &w.follow);
     if (rc == EXIT_OK) rc = cli_connect(cli, &w.client);
     if (rc != EXIT_OK) return rc;
 
-    w.has_entities = entity_text_probe(w.client, &(struct lockstep_result){0});
+    struct lockstep_result probed = {0};
+    w.has_entities = entity_text_probe(w.client, &probed);
     if (w.until != NULL) {
         rc = watching_until(&w);
+    } else if (cli->values[BACKUP] != NULL) {
+        rc = watching_with_backup(&w, probed.cluster_id);
     } else {
-        watching_follow(&w);
+        follow_watch(&w.follow, w.client, watching_options(&w));
         rc = follow_watch_exit(&w.follow);
     }
     lockstep_client_close(w.client);
@@ -285,10 +309,14 @@ const struct command command_watch = {
                "  lockstep watch order/42 --until paid,cancelled --timeout 15m\n"
                "Each line starts with the command's position and the event number. To resume after event 17.2:\n"
                "  lockstep watch user/ --from 17.3 --cluster-id 8ad31085d77dff74\n"
+               "Members keep only recent events. With --backup, a watch that has fallen behind recomputes the missing "
+               "events from the directory of 'lockstep backup follow', and then continues live. The state machine runs "
+               "locally for that, as in 'lockstep machine replay'.\n"
                "Exit status:\n"
                "  0  the phase was reached; without --until: --count, --timeout or a signal\n"
                "  3  the --count events or the phase did not arrive in time\n"
-               "  5  the position is no longer retained, or the entity ended in another phase\n",
+               "  5  the position is no longer retained, or the entity ended in another phase\n"
+               "  7  the backup is corrupt, or its replay does not reproduce the cluster's state\n",
     .talks = true,
     .timeout = "no limit",
     .flags = flags,

@@ -110,7 +110,7 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
     if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED ||
         result->error == LOCKSTEP_EMACHINE)
         advice = "fix the state machine before you retry; see the node's log for details";
-    if (result->error == LOCKSTEP_EGONE)
+    if (result->error == LOCKSTEP_EGONE && strcmp(what, "watch") != 0) /* for events, the node gives the advice */
         advice = "read the state again and resume from there; a watched cluster keeps half of limits.ring";
     if (code == EXIT_UNKNOWN) advice = "it may have been applied: check before you send it again";
 

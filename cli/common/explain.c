@@ -53,7 +53,8 @@ static const struct error_text {
      "Followers and 'lockstep tail' catch up from the log, so they miss no entries.",
      "If this happens often, speed up the reader or increase limits.ring."},
     {LOCKSTEP_EGONE, "The node no longer retains the commands or events at this position.", "",
-     "Read the current state, and resume from its position."},
+     "Read the current state, and resume from its position. 'lockstep watch --backup' recomputes missed events from a "
+     "continuous backup. Without access to one, see docs/change-feed.md."},
     {LOCKSTEP_EVERSION, "A file or message uses a format that this release does not support.", "",
      "Use the release named in the error message."},
     {LOCKSTEP_EFOREIGN,

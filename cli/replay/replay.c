@@ -332,7 +332,7 @@ const struct command command_machine_replay = {
         "The prompt of --before reads standard input. It accepts the lines of 'lockstep machine run', and "
         "these:\n" STEPS_HELP
         "With --key or --query, --before ends the search instead of opening a prompt. --machine replaces the latest "
-        "version, or the version at --before.\n"
+        "version, or the version at --before. To print the events of a backup, use 'lockstep watch --backup'.\n"
         "Exit status: 1 if an offending command was found, --machine alone found a difference, or a line at the prompt "
         "failed; 5 if the point cannot be reached; 7 if the backup is corrupt.\n"
         "\n"

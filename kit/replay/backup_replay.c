@@ -199,8 +199,9 @@ static void replay_reader_close(struct replay *r)
     r->reader = NULL;
 }
 
-/* Fork the process that streams the log entries. The pipe blocks that process whenever the replay pauses. */
-static int replay_reader_open(struct replay *r)
+/* Fork the process that streams the log entries. The pipe blocks that process whenever the replay pauses.
+ * after  NULL = stream all entries after the base */
+static int replay_reader_open(struct replay *r, const struct entry_base *after)
 {
     int ends[2];
     struct replay_reader *reader =
@@ -225,7 +226,8 @@ static int replay_reader_open(struct replay *r)
         (void)setsid(); /* Ctrl-C may be meant for gdb; this process ends when nobody reads the pipe */
         (void)fcntl(ends[1], F_SETPIPE_SZ, REPLAY_ADVANCE_BYTES);
         const struct backup_sink sink = {.context = end, .entry = replay_reader_on_entry, .skips_pairs = true};
-        const int rc = backup_plan_read(r->plan, &sink, reader->why, sizeof reader->why);
+        const int rc = after != NULL ? backup_plan_read_after(r->plan, after, &sink, reader->why, sizeof reader->why)
+                                     : backup_plan_read(r->plan, &sink, reader->why, sizeof reader->why);
         if (fflush(end) == 0) reader->error = rc;
         _exit(0);
     }
@@ -447,12 +449,18 @@ int replay_start(struct replay *r)
     r->fed = r->base;
     r->position = r->base.next_position;
 
-    rc = replay_reader_open(r);
+    rc = replay_reader_open(r, NULL);
     if (rc == 0) rc = replay_start_version(r, r->base.index != 0 ? &r->writer : NULL);
     if (rc == 0 && r->base.index != 0) rc = replay_restore(r);
     if (rc == 0 && !child_process_work(r->child)) rc = replay_check(r, r->child);
     replay_report_progress(r, NULL, 0, 0);
     return rc;
+}
+
+int replay_extend(struct replay *r)
+{
+    replay_reader_close(r);
+    return replay_reader_open(r, &r->fed);
 }
 
 /* Upgrade as a node does: the old version has reached its end, and streams a snapshot into the next version. */

@@ -89,6 +89,10 @@ int replay_start(struct replay *replay);
  * command which was not finished. */
 int replay_advance(struct replay *replay, log_position until);
 
+/* At the end of the log, after plan->end was raised: let replay_advance() continue with the new entries. They must
+ * not contain a skip or an upgrade. */
+int replay_extend(struct replay *replay);
+
 /* Find a command of the last replay_advance(), or a later command. Rising positions are found fastest. false = there
  * is none. */
 bool replay_find(struct replay *replay, log_position position, struct replay_command *ret);

@@ -333,6 +333,14 @@ int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, c
     return plan_give_all(&(struct plan_reading){.plan = plan, .sink = *sink, .why = why, .why_capacity = why_capacity});
 }
 
+int backup_plan_read_after(struct backup_plan *plan, const struct entry_base *after, const struct backup_sink *sink,
+                           char *why, size_t why_capacity)
+{
+    plan->summary.base = *after;
+    return plan_give_logs(
+        &(struct plan_reading){.plan = plan, .sink = *sink, .why = why, .why_capacity = why_capacity});
+}
+
 int backup_plan_check(const struct disk *disk, const char *folder, const char *base, raft_index last,
                       int (*progress)(void *context, uint64_t offset, uint64_t file_bytes), void *context, char *why,
                       size_t why_capacity)

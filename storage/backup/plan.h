@@ -45,6 +45,11 @@ int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const ch
  * Errors as above, and those of the sink, which leave `why` unchanged. */
 int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_capacity);
 
+/* Like backup_plan_read(), but give only the entries of the log files after `after`, up to plan->end. For a reader that
+ * has reached `after`, and has loaded plan->archive again. */
+int backup_plan_read_after(struct backup_plan *plan, const struct entry_base *after, const struct backup_sink *sink,
+                           char *why, size_t why_capacity);
+
 /* Check that a restore from this base of the archive in `folder` reaches entry `last`. The base's pairs are not read.
  * progress  as in a sink, for which it gets `context`. Errors as for backup_plan_read(). */
 int backup_plan_check(const struct disk *disk, const char *folder, const char *base, raft_index last,

@@ -43,6 +43,7 @@ system_tests = {
   'call_outcomes': ['call_outcomes'],
   'calls': ['calls', 'Calls'],
   'calls_rehearsals': ['calls', 'Rehearsals'],
+  'catch_up': ['catch_up'],
   'cert': ['cert'],
   'change_feed': ['tutorial', 'ChangeFeed'],
   'cli': ['cli'],

@@ -40,7 +40,8 @@ class BulkError extends LockstepError {
 
 class Gap extends LockstepError {
   constructor(/** @type {bigint} */ oldest, why = '') {
-    super(oldest ? `the events are no longer kept; the oldest position is ${oldest}` : why);
+    const advice = "Catch up with 'lockstep watch --backup DIR', or see docs/change-feed.md";
+    super(oldest ? `the events are no longer kept; the oldest position is ${oldest}. ${advice}` : why);
     this.oldest = oldest;
   }
 }

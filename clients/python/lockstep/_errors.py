@@ -63,7 +63,8 @@ class Gap(LockstepError):
     """
 
     def __init__(self, oldest: int, why: str = "") -> None:
-        super().__init__(f"the events are no longer kept; the oldest position is {oldest}" if oldest else why)
+        advice = "Catch up with 'lockstep watch --backup DIR', or see docs/change-feed.md"
+        super().__init__(f"the events are no longer kept; the oldest position is {oldest}. {advice}" if oldest else why)
         self.oldest = oldest
 
 

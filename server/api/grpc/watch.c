@@ -218,14 +218,19 @@ static int watcher_visit(struct api *api, struct watcher *watcher, const struct 
     return 0;
 }
 
+#define WATCH_GONE_ADVICE                                                                                              \
+    ". Catch up with 'lockstep watch --backup DIR', or read the state again. Without a backup, see "                   \
+    "docs/change-feed.md"
+
 /* End the watch with an error. For EGONE, `oldest` tells the client the first position that is still available. */
 static void watcher_fail(struct api *api, struct watcher *watcher, int error, log_position oldest)
 {
     char text[API_ERROR_TEXT_BYTES_MAX], number[24];
     if (error == LOCKSTEP_EGONE) {
         snprintf(number, sizeof number, "%" PRIu64, oldest);
-        snprintf(text, sizeof text, "position %" PRIu64 " is no longer kept for watchers; the oldest position is %s",
-                 watcher->subscriber.cursor.position, number);
+        snprintf(text, sizeof text, "position %" PRIu64 " is no longer kept for watchers; the oldest position is %s%s",
+                 watcher->subscriber.cursor.position, number,
+                 watcher->subscriber.cursor.commands ? "" : WATCH_GONE_ADVICE);
         call_finish_with(watcher->call, GRPC_OUT_OF_RANGE, text,
                          &(struct grpc_pair){slice_of("lockstep-position"), slice_of(number)}, 1);
     } else if (error == LOCKSTEP_EFOREIGN) {
