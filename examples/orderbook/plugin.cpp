@@ -8,6 +8,7 @@
 // Uncaught, it terminates the process, and lockstep restarts the replica from a snapshot.
 #include <cstdio>
 #include <string>
+#include <string_view>
 
 #include <lockstep/state.hpp>
 
@@ -38,6 +39,7 @@ constexpr unsigned char kDescriptors[] = {
 constexpr lockstep_service kService = LOCKSTEP_SERVICE(kMethods, kDescriptors);
 
 constexpr int kDepthLevels = 10;
+constexpr int kOrdersPerChunk = 1000;
 
 // The response to an order that sweeps the whole book must fit into one reply.
 constexpr size_t kMaxFillBytes = 32;
@@ -60,6 +62,18 @@ void Close(void *machine)
 }
 
 // --- Commands: every replica applies them in log order ---
+
+// Watchers get one event for each trade. Like a reply, it must be the same on every replica.
+void EmitTrade(lockstep_replies *replies, const Order &taker, const Fill &fill)
+{
+    constexpr std::string_view kName = "trade";
+
+    const std::string text = "taker=" + std::to_string(taker.id) +
+                             " maker=" + std::to_string(fill.maker_id) +
+                             " price=" + std::to_string(fill.price) +
+                             " quantity=" + std::to_string(fill.quantity);
+    replies->event(replies, kName.data(), kName.size(), text.data(), text.size());
+}
 
 void PlaceOrder(Book &book, const lockstep_command &command, lockstep_replies *replies)
 {
@@ -86,6 +100,7 @@ void PlaceOrder(Book &book, const lockstep_command &command, lockstep_replies *r
         entry->set_maker_id(fill.maker_id);
         entry->set_price(fill.price);
         entry->set_quantity(fill.quantity);
+        EmitTrade(replies, placement->order, fill);
     }
     reply(replies, response);
 }
@@ -149,26 +164,40 @@ int Serve(void *machine, lockstep_call *call)
 
 // --- Snapshots and consistency checks ---
 
+int FlushChunk(storage::Snapshot *chunk, lockstep_writer *writer)
+{
+    const std::string bytes = lockstep::serialize(*chunk);
+
+    chunk->Clear();
+    return writer->write(writer, bytes.data(), bytes.size());
+}
+
+// Writes the book in chunks, so that it needs no second copy in memory. Protobuf parses
+// concatenated messages as one, and appends their repeated fields.
 int WriteSnapshot(void *machine, void *, lockstep_writer *writer)
 {
     const Book &book = AsBook(machine);
 
-    storage::Snapshot snapshot;
-    snapshot.set_next_id(book.next_id());
+    storage::Snapshot chunk;
+    chunk.set_next_id(book.next_id());
     for (Side side : {Side::kBuy, Side::kSell}) {
         for (const auto &[price, level] : book.levels(side)) {
             for (const Order &order : level.orders) {
-                storage::Snapshot::Order *entry = snapshot.add_orders();
+                storage::Snapshot::Order *entry = chunk.add_orders();
                 entry->set_id(order.id);
                 entry->set_is_buy(side == Side::kBuy);
                 entry->set_price(price);
                 entry->set_quantity(order.quantity);
+
+                if (chunk.orders_size() < kOrdersPerChunk)
+                    continue;
+                if (const int error = FlushChunk(&chunk, writer))
+                    return error;
             }
         }
     }
 
-    const std::string bytes = lockstep::serialize(snapshot);
-    return writer->write(writer, bytes.data(), bytes.size());
+    return FlushChunk(&chunk, writer);
 }
 
 int ReadToEnd(lockstep_reader *reader, std::string *bytes)
