@@ -45,13 +45,19 @@ struct oom_call {
     uint64_t kind, position, query_number;
 };
 
-struct oom_process {
+struct oom_watch {
     pid_t pid;                         /* 0 = the slot is free */
     const struct channel_board *board; /* NULL = not the active state machine */
-    uint64_t bytes;                    /* at the last check */
-    struct oom_call call;              /* likewise */
-    uint64_t before_call_bytes;        /* at the last check before that call */
-    bool is_in_same_call;              /* the last two checks have seen that call */
+};
+
+/* What the guard's thread knows about the watch with the same index. */
+struct oom_process {
+    pid_t pid; /* 0 = none */
+    bool is_active;
+    uint64_t bytes;             /* at the last check */
+    struct oom_call call;       /* likewise */
+    uint64_t before_call_bytes; /* at the last check before that call */
+    bool is_in_same_call;       /* the last two checks have seen that call */
 };
 
 struct oom_victim {
@@ -65,9 +71,10 @@ struct oom_guard {
     struct diagnostics *log;
     uint64_t used_bytes;       /* at the last check */
     uint64_t release_until_ns; /* the last victim may still be releasing its memory */
-
-    pthread_mutex_t lock; /* for `processes` */
     struct oom_process processes[OOM_PROCESSES_MAX];
+
+    pthread_mutex_t lock; /* for `watches`; the loop takes it, so no file is read meanwhile */
+    struct oom_watch watches[OOM_PROCESSES_MAX];
 
     pthread_t thread;
     struct park park;
@@ -126,21 +133,20 @@ static uint64_t oom_cgroup_limit_bytes(const struct oom_guard *guard)
     return oom_file_sum(guard->cgroup, "memory.max", keys);
 }
 
-/* Note the size and the call of a process. The board is untrusted, but can only get its own process killed. */
-static void oom_process_measure(struct oom_process *process)
+/* Note the current call of a process. The board is untrusted, but can only get its own process killed. */
+static void oom_process_follow(struct oom_process *process, const struct oom_watch *watch)
 {
-    const struct channel_board *board = process->board;
-    if (board != NULL) {
-        /* One call of apply() takes many commands, and a snapshot counts as a new call whenever it makes progress. */
-        const uint64_t kind = board->call;
-        const struct oom_call call = {kind, board->call_position, kind == CALL_QUERY ? board->call_number : 0};
+    const struct channel_board *board = watch->board;
+    if (process->pid != watch->pid) *process = (struct oom_process){.pid = watch->pid, .is_active = board != NULL};
+    if (board == NULL) return;
 
-        process->is_in_same_call = memcmp(&call, &process->call, sizeof call) == 0;
-        if (!process->is_in_same_call) process->before_call_bytes = process->bytes;
-        process->call = call;
-    }
+    /* One call of apply() takes many commands, and a snapshot counts as a new call whenever it makes progress. */
+    const uint64_t kind = board->call;
+    const struct oom_call call = {kind, board->call_position, kind == CALL_QUERY ? board->call_number : 0};
 
-    process->bytes = oom_process_bytes(process->pid);
+    process->is_in_same_call = memcmp(&call, &process->call, sizeof call) == 0;
+    if (!process->is_in_same_call) process->before_call_bytes = process->bytes;
+    process->call = call;
 }
 
 /* --- choosing a victim --- */
@@ -185,7 +191,7 @@ static struct oom_victim oom_guard_choose(const struct oom_guard *guard, uint64_
         if (process->pid == 0) continue;
 
         oom_victim_consider_forks(&expendable, process->pid);
-        if (process->board == NULL)
+        if (!process->is_active)
             oom_victim_consider(&expendable,
                                 (struct oom_victim){process->pid, process->bytes, "a dry run or a snapshot verifier"});
         else if (oom_process_is_runaway(process, limit_bytes))
@@ -211,12 +217,16 @@ static void oom_guard_kill(struct oom_guard *guard, uint64_t limit_bytes, uint64
  * processes can be more recent. */
 static uint64_t oom_guard_measure(struct oom_guard *guard)
 {
+    pthread_mutex_lock(&guard->lock);
+    for (size_t i = 0; i < OOM_PROCESSES_MAX; i++) oom_process_follow(&guard->processes[i], &guard->watches[i]);
+    pthread_mutex_unlock(&guard->lock);
+
     uint64_t processes_bytes = oom_process_bytes(getpid());
     for (size_t i = 0; i < OOM_PROCESSES_MAX; i++) {
         struct oom_process *process = &guard->processes[i];
         if (process->pid == 0) continue;
 
-        oom_process_measure(process);
+        process->bytes = oom_process_bytes(process->pid);
         processes_bytes += process->bytes;
     }
 
@@ -229,7 +239,6 @@ uint64_t oom_guard_step(struct oom_guard *guard, uint64_t now_ns)
     const uint64_t limit_bytes = oom_cgroup_limit_bytes(guard);
     if (limit_bytes == 0) return OOM_CHECK_NS_MAX;
 
-    pthread_mutex_lock(&guard->lock);
     const uint64_t used_bytes = oom_guard_measure(guard);
     const uint64_t free_bytes = limit_bytes - MIN(limit_bytes, used_bytes);
     const uint64_t margin_bytes =
@@ -243,7 +252,6 @@ uint64_t oom_guard_step(struct oom_guard *guard, uint64_t now_ns)
 
     const bool must_kill = is_releasing ? is_growing && free_bytes < margin_bytes / 2 : free_bytes < margin_bytes;
     if (must_kill) oom_guard_kill(guard, limit_bytes, now_ns);
-    pthread_mutex_unlock(&guard->lock);
 
     const uint64_t safe_ns = (free_bytes - MIN(free_bytes, margin_bytes)) / OOM_BYTES_PER_NS;
     return MIN(MAX(safe_ns, (uint64_t)OOM_CHECK_NS_MIN), (uint64_t)OOM_CHECK_NS_MAX);
@@ -251,26 +259,26 @@ uint64_t oom_guard_step(struct oom_guard *guard, uint64_t now_ns)
 
 /* --- the loop's side --- */
 
-/* Replace the process with this pid; 0 = fill a free slot. */
-static void oom_guard_replace(struct oom_guard *guard, pid_t pid, struct oom_process process)
+/* Replace the watch with this pid; 0 = fill a free slot. */
+static void oom_guard_replace(struct oom_guard *guard, pid_t pid, struct oom_watch watch)
 {
     if (guard == NULL) return;
 
     pthread_mutex_lock(&guard->lock);
     size_t i = 0;
-    while (i < OOM_PROCESSES_MAX && guard->processes[i].pid != pid) i++;
-    if (i < OOM_PROCESSES_MAX) guard->processes[i] = process;
+    while (i < OOM_PROCESSES_MAX && guard->watches[i].pid != pid) i++;
+    if (i < OOM_PROCESSES_MAX) guard->watches[i] = watch;
     pthread_mutex_unlock(&guard->lock);
 }
 
 void oom_guard_watch(struct oom_guard *guard, pid_t pid, const struct channel_board *board)
 {
-    oom_guard_replace(guard, 0, (struct oom_process){.pid = pid, .board = board});
+    oom_guard_replace(guard, 0, (struct oom_watch){pid, board});
 }
 
 void oom_guard_forget(struct oom_guard *guard, pid_t pid)
 {
-    oom_guard_replace(guard, pid, (struct oom_process){0});
+    oom_guard_replace(guard, pid, (struct oom_watch){0});
 }
 
 static void *oom_guard_run(void *context)
