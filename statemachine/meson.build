@@ -79,6 +79,7 @@ lib_statemachine = static_library(
   'runner/session_state.c',
   'runner/sessions.c',
   'runner/snapshot.c',
+  'runner/snapshot_fork.c',
   'runner/spool.c',
   'runner/step.c',
   'runner/tables.c',

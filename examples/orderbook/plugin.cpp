@@ -271,4 +271,5 @@ const struct lockstep_machine lockstep_machine = {
     .service = &orderbook::kService,
     .serve = orderbook::Serve,
     .invariant = orderbook::CheckInvariant,
+    .snapshot_in_fork = 1, // commands continue during a snapshot
 };

@@ -148,7 +148,7 @@ static struct lockstep_hash state_hash(void *machine)
     return (struct lockstep_hash){state->total, 0};
 }
 
-/* Commands wait while this function copies the state, but not while lockstep writes to disk. */
+/* This runs in a fork of the process, so it must not use other threads or shared memory. */
 static int state_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
     (void)snapshot;
@@ -187,4 +187,5 @@ const struct lockstep_machine lockstep_machine = {
     .restore = state_restore,
     .service = &service,
     .serve = state_serve,
+    .snapshot_in_fork = 1, /* commands continue during a snapshot */
 };

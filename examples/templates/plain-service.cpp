@@ -99,7 +99,7 @@ lockstep_hash Hash(void *machine)
     return {state.total, 0};
 }
 
-// Commands wait while this function copies the state, but not while lockstep writes to disk.
+// This runs in a fork of the process, so it must not use other threads or shared memory.
 int WriteSnapshot(void *machine, void *, lockstep_writer *writer)
 {
     static_assert(std::has_unique_object_representations_v<State>,
@@ -141,4 +141,5 @@ const struct lockstep_machine lockstep_machine = {
     .restore = Restore,
     .service = &kService,
     .serve = Serve,
+    .snapshot_in_fork = 1, // commands continue during a snapshot
 };

@@ -135,7 +135,7 @@ static struct lockstep_hash state_hash(void *machine)
     return (struct lockstep_hash){state->total, state->reset_ns};
 }
 
-/* Commands wait while this function copies the state, but not while lockstep writes to disk. */
+/* This runs in a fork of the process, so it must not use other threads or shared memory. */
 static int state_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
     (void)snapshot;
@@ -186,4 +186,5 @@ const struct lockstep_machine lockstep_machine = {
     .query = state_query,
     .due_ns = state_due_ns,
     .invariant = state_invariant,
+    .snapshot_in_fork = 1, /* commands continue during a snapshot */
 };

@@ -29,6 +29,7 @@
 #include "statemachine/runner/confinement.h"
 #include "statemachine/runner/crash.h"
 #include "statemachine/runner/disk_reads.h"
+#include "statemachine/runner/reader_process.h"
 
 #define CHILD_MEMORY_BYTES (2ull << 30)
 
@@ -43,6 +44,7 @@ static struct {
     struct plugin plugin;
     struct lockstep_machine wrapped; /* the plugin's table, with the functions below in between */
     struct runner *runner;
+    struct reader_processes forks;  /* only with setup.forks_snapshots */
     struct lockstep_batch *batch;   /* the runner's, during a call */
     struct lockstep_reader *reader; /* the runner's, during restore() */
     void *machine;                  /* the instance that the plugin's open() created */
@@ -344,6 +346,17 @@ static void child_main_note_handlers(void)
         child_main_note_handler((uintptr_t)unwrapped->service->methods[i].handler);
 }
 
+/* Only a child that tests forked snapshots may fork. Returns like confinement_enter(). */
+static int child_main_confine(const char *readable, char *why, size_t why_capacity)
+{
+    const bool forks = self.page->setup.forks_snapshots;
+    if (forks) reader_processes_open(&self.forks, 0);
+    if (!confinement_is_wanted()) return 0;
+
+    return forks ? confinement_enter_forking(readable, why, why_capacity)
+                 : confinement_enter_reading(readable, why, why_capacity);
+}
+
 /* Handle CHILD_LOAD: load the plugin from shared memory, and build the table of wrappers. A failure exits the
  * process. */
 static void child_main_do_load(uint8_t *memory)
@@ -354,8 +367,7 @@ static void child_main_do_load(uint8_t *memory)
     /* Confine the process before loading, because a plugin's constructors already run user code. */
     const char *readable = self.page->state_directory[0] != 0 ? self.page->state_directory : NULL;
     channel_protect(self.board);
-    if (confinement_is_wanted() && confinement_enter_reading(readable, why, sizeof why) != 0)
-        child_main_fail(CAUSE_FILE, LOCKSTEP_EIO, why);
+    if (child_main_confine(readable, why, sizeof why) != 0) child_main_fail(CAUSE_FILE, LOCKSTEP_EIO, why);
     crash_watch(self.board, &self.plugin, self.page->path);
     int rc = plugin_load(&file, self.page->path, NULL, &self.plugin, why, sizeof why);
     if (rc != 0) child_main_fail(CAUSE_FILE, rc, why);
@@ -466,7 +478,8 @@ static void child_main_do_work(void)
                                        .disk_read_bytes = disk_reads_bytes,
                                        .exit = child_main_on_exit,
                                        .read_stack = child_main_on_exception,
-                                       .readers = &child_reader_ops};
+                                       .readers = &child_reader_ops,
+                                       .snapshot_forks = self.page->setup.forks_snapshots ? &self.forks.ops : NULL};
         int rc = runner_open(self.board, &self.wrapped, &env, &self.runner);
         if (rc != 0) child_main_fail(CAUSE_PROCESS, rc, "");
         runner_tune_malloc(self.runner);
@@ -526,6 +539,7 @@ static void child_main_do_describe(void)
                                 .queries_see_time = runtime_queries_see_time(unwrapped),
                                 .has_query = unwrapped->query != NULL,
                                 .has_invariant = unwrapped->invariant != NULL,
+                                .forks_snapshots = unwrapped->snapshot_in_fork != 0,
                                 .finds_keys = LOCKSTEP_HAS(runtime_of(unwrapped), find),
                                 .is_managed = managed != NULL,
                                 .has_convert = managed != NULL && managed->convert != NULL,

@@ -44,6 +44,7 @@ static int child_process_kill(struct child_process *child)
 
     debugger_on_end(child);
     (void)kill(child->pid, SIGKILL);
+    (void)kill(-child->pid, SIGKILL); /* its forks */
     while (waitpid(child->pid, &status, 0) < 0 && errno == EINTR) continue;
     (void)close(child->socket);
     child->pid = 0;
@@ -449,6 +450,7 @@ bool child_process_write_to(struct child_process *child, void (*on_state)(void *
 static void child_process_prepare(struct child_process *child, struct runner_setup setup)
 {
     setup.replies_bytes = setup.queries_bytes = CHILD_QUEUE_BYTES;
+    setup.reader_timeout_ns = child->machine->call_timeout_ns / 2; /* a fork must time out before its parent */
     channel_prepare((uint8_t *)child->page + CHILD_PAGE_BYTES, &setup);
     child->channel = channel_at((uint8_t *)child->page + CHILD_PAGE_BYTES, &setup);
     child->channel.board->state_ready = true;

@@ -42,7 +42,7 @@ struct rule_info {
 struct machine_info {
     char name[64], version[64];
     struct linkage linkage;
-    bool has_query, has_invariant, queries_see_time;
+    bool has_query, has_invariant, queries_see_time, forks_snapshots;
     bool finds_keys; /* CHILD_WATCHES_KEY is possible */
     bool is_managed, has_convert, has_on_timer, has_on_answer;
     bool has_only_service; /* a managed state machine without apply() and query() */
@@ -90,6 +90,7 @@ struct child_setup {
     uint64_t mix_seed;         /* see `shuffle` of the runtime; may be changed in the page between calls */
     bool delays_messages;      /* the same; may be set in the page between calls */
     bool has_wrong_clock;      /* the state machine's clock_gettime() is far ahead, and runs fast */
+    bool forks_snapshots;      /* snapshot_in_fork has its effect */
     bool is_unwrapped;     /* for a real log: none of the above, no limit of memory, and commands keep their index */
     bool only_describes;   /* no handler will run, so a debugger has nothing to see there */
     bool checks_invariant; /* after each command and tick; may be changed in the page between calls */

@@ -926,6 +926,11 @@ const struct probe probes[] = {
      "snapshot.\n"
      "Or leave both functions out: then commands wait while snapshot_write() runs.",
      NEEDS_PLAIN, .passes = probe_snapshots, .snapshots = SAMPLES_MAX, .frozen_interactions = FROZEN_INTERACTIONS},
+    {"snapshots", "with a snapshot that is written in a fork",
+     "With snapshot_in_fork, snapshot_write() runs in a copy of the process. That copy has no other threads, and sees\n"
+     "later commands in MAP_SHARED memory. Use neither, or remove snapshot_in_fork.",
+     NEEDS_FORK, .passes = probe_snapshots, .snapshots = 3, .frozen_interactions = FROZEN_INTERACTIONS,
+     .setup.forks_snapshots = true},
     {"quota", "with calls that the quota rolls back",
      "The state machine remembers a call that was rolled back, probably in a cache or a static variable. The quota\n"
      "can roll back a call after its handler has returned 0. Keep all state in the map, or check the cache against\n"
@@ -993,6 +998,7 @@ bool probe_fits(const struct probe *probe, const struct machine_under_test *reco
 
     if (recorded->info.has_query) offers |= NEEDS_QUERY;
     if (recorded->info.has_invariant) offers |= NEEDS_INVARIANT;
+    if (recorded->info.forks_snapshots) offers |= NEEDS_FORK;
     if (recorded->service != NULL) offers |= NEEDS_QUERY | NEEDS_SERVICE;
     return (probe->needs & ~offers) == 0;
 }

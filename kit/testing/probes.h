@@ -56,7 +56,8 @@ enum probe_need {
     NEEDS_ENTITIES = 16,
     NEEDS_PLAIN = 32,
     NEEDS_KINDS = NEEDS_MANAGED | NEEDS_ENTITIES | NEEDS_PLAIN,
-    NEEDS_SERVICE = 64
+    NEEDS_SERVICE = 64,
+    NEEDS_FORK = 128 /* the state machine sets snapshot_in_fork */
 };
 
 struct rerun;

@@ -33,6 +33,22 @@ void machine_log(void *context, const char *line)
     runner->env.wake_node(runner->env.context);
 }
 
+bool runner_pass_lines(struct runner *runner, struct mailbox *lines)
+{
+    struct mailbox_record line;
+    if (!mailbox_peek(lines, &line)) return false;
+
+    /* The node checks the content of a line, so only its size matters here. */
+    pthread_mutex_lock(&runner->lines_lock);
+    for (; mailbox_peek(lines, &line); mailbox_pass(lines))
+        if (line.count <= CHANNEL_TEXT_BYTES_MAX + sizeof(struct line_origin))
+            (void)mailbox_put(&runner->channel.lines, RECORD_LINE, line.bytes, line.count);
+    pthread_mutex_unlock(&runner->lines_lock);
+
+    (void)mailbox_release(lines);
+    return true;
+}
+
 void runner_log(struct runner *runner, const char *format, ...)
 {
     char line[CHANNEL_TEXT_BYTES_MAX];

@@ -380,6 +380,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .started = (flags & RUNNER_STARTED) != 0,
         .has_state_hash = (flags & RUNNER_HAS_HASH) != 0,
         .spools = (flags & RUNNER_SPOOLS) != 0,
+        .forks = (flags & RUNNER_FORKS) != 0,
         .has_runtime = (flags & RUNNER_HAS_RUNTIME) != 0,
         .has_entities = (flags & RUNNER_HAS_ENTITIES) != 0,
         .uses_map = (flags & RUNNER_USES_MAP) != 0,

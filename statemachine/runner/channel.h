@@ -123,7 +123,7 @@ enum runner_flag {
     RUNNER_HAS_ENTITIES = 64,       /* the state machine's runtime is that of entities */
     RUNNER_HASH_COMPARED = 128,     /* N4: the snapshot that the runner started from had a hash to compare with */
     RUNNER_HAS_RUNTIME = 256,       /* N5: a runtime compares its hash with the bytes that it writes */
-    RUNNER_SPOOLS = 512,            /* the state machine writes its snapshots into memory, between two commands */
+    RUNNER_SPOOLS = 512,            /* the state machine writes its next snapshot into memory, between two commands */
     RUNNER_MAPS_LOG = 1024,         /* the runner can read a RECORD_MAPPED_ENTRY */
     RUNNER_USES_MAP = 2048,         /* the state machine keeps its pairs in the runner's map */
     RUNNER_CHECKED = 4096,          /* BG5: no rows are left to check; `check_warning` is set */
@@ -131,6 +131,8 @@ enum runner_flag {
     RUNNER_TAKES_TICKS = 1 << 14,   /* the state machine has due_ns() */
     RUNNER_LACKS_CONVERT = 1 << 15, /* the state machine is managed, and takes any map as it is */
     RUNNER_HASH_CHANGED = 1 << 16,  /* in a dry run: a plain state of the same version text has another hash() now */
+    RUNNER_FORKS = 1 << 17,         /* snapshots are normally written in a fork */
+    RUNNER_FORK_FAILED = 1 << 18,   /* the last such fork has failed; `fork_failure` is set */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
@@ -189,6 +191,7 @@ struct channel_board {
     _Atomic uint64_t restore_ns;    /* how long the snapshot took to restore; set before RUNNER_STARTED */
     _Atomic uint64_t checked_rows, check_total; /* the progress of setup.checks_work */
     char check_warning[384];
+    char fork_failure[192];
     char restore_warning[384], restore_risk[384]; /* from lockstep_reader.warn(); set before RUNNER_STARTED */
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX];
@@ -222,7 +225,8 @@ struct channel_board {
     _Atomic log_position applied_position;      /* stored before the command's answer is published */
     _Atomic uint64_t commands, repeated, skipped, command_time_ns;
 
-    /* Only for a pinned reader, which sleeps here until it gets another query, or is told to exit. */
+    /* A pinned reader sleeps here until it gets another query, or is told to exit; a snapshot's fork until
+     * state_ready. */
     struct park reader_park;
     _Atomic uint32_t is_unpinned;
     _Atomic uint32_t was_long; /* only for a reader: its query of a fragile method has used up a time slice */
@@ -420,7 +424,7 @@ struct runner_call {
 };
 
 struct runner_status {
-    bool started, has_state_hash, spools, has_runtime, has_entities, uses_map, parked, at_end,
+    bool started, has_state_hash, spools, forks, has_runtime, has_entities, uses_map, parked, at_end,
         failed; /* enum runner_flag */
     raft_index applied_index;
     log_position applied_position;

@@ -12,6 +12,7 @@
  *   rehearsal.c       tries a command in a reader
  *   row_counts.c      counts the rows of a managed state in a dry run
  *   snapshot.c        freezes, writes and restores the state
+ *   snapshot_fork.c   freezes a plain state in a fork
  *   tables.c          takes manifests, stalls writes, reports unreadable SSTables */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
@@ -25,6 +26,7 @@
 #include "lockstep/errors.h"
 #include "statemachine/runner/query_queue.h"
 #include "statemachine/runner/runner.h"
+#include "statemachine/runner/snapshot_fork.h"
 #include "statemachine/runner/spool.h"
 #include "statemachine/runner/step.h"
 
@@ -106,6 +108,8 @@ struct step_run {
     char text[STEP_TEXT_BYTES_MAX];
     uint32_t tag; /* of the query; only set in the large step */
 };
+
+#define SNAPSHOT_WRITE_FAILED "snapshot_write() returned an error"
 
 /* NONE -> FREEZING (state machine thread: copy the sessions, in steps) -> READY (snapshot writer: write the state)
  * -> WRITTEN -> NONE (state machine thread: release the frozen state) */
@@ -230,8 +234,9 @@ struct runner {
     /* In state READY the frozen state belongs to the snapshot writer, otherwise to the state machine thread. */
     _Atomic int frozen; /* enum frozen; release and acquire hand the members below over */
     bool machine_is_frozen;
-    void *frozen_machine; /* from the state machine's snapshot_begin */
-    struct spool spool;   /* the frozen state of a state machine without snapshot_begin */
+    void *frozen_machine;      /* from the state machine's snapshot_begin */
+    struct spool spool;        /* the frozen state of a state machine without snapshot_begin */
+    struct snapshot_fork fork; /* or this is, with snapshot_in_fork */
     uint8_t *frozen_sessions;
     uint64_t frozen_sessions_bytes;
     struct {
@@ -314,6 +319,9 @@ void runner_stop(struct runner *runner, enum fault_cause cause, int detail, cons
  * machine. */
 void machine_log(void *context, const char *line);
 
+/* Send the lines of a fork to the node's log. Returns whether there were any. */
+bool runner_pass_lines(struct runner *runner, struct mailbox *lines);
+
 /* Implements lockstep_host.metric. Only the first invalid metric is logged, because a state machine may repeat the
  * mistake with every command. */
 void machine_metric(void *context, const char *name, const char *type, uint64_t value);
@@ -365,6 +373,10 @@ struct reply runner_readers_defer(struct runner *runner);
 /* Queue the current query, which is a rehearsal, for a reader. Returns the answer for now, as above. Where no rehearsal
  * is possible, that answer is a success. */
 struct reply runner_readers_queue_rehearsal(struct runner *runner);
+
+/* In a fork: switch to the prepared channel with this board. From now on the runner uses neither the node's memory nor
+ * an inherited lock. */
+void runner_switch_channel(struct runner *runner, struct channel_board *board);
 
 /* Pass on the output of readers, and start one if may_start. true = there is more to do immediately. */
 bool runner_readers_step(struct runner *runner, bool may_start);

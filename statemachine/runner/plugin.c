@@ -333,6 +333,8 @@ static const char *find_fault(const struct lockstep_machine *machine)
                "(lockstep/state.h)";
     if ((machine->snapshot_begin == NULL) != (machine->snapshot_end == NULL))
         return "snapshot_begin and snapshot_end come together or not at all";
+    if (machine->snapshot_begin != NULL && machine->snapshot_in_fork != 0)
+        return "it sets both snapshot_in_fork and snapshot_begin; choose one of them";
     return NULL;
 }
 

@@ -98,17 +98,21 @@ static void reader_process_abandon(void *context)
     reader_process_exit(0);
 }
 
-_Noreturn static void reader_process_main(const struct reader_processes *readers, struct runner *runner, pid_t parent)
+/* The first steps of every fork. */
+static void reader_process_begin(const struct reader_processes *readers, pid_t parent, const char *name)
 {
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0);
     if (getppid() != parent) reader_process_exit(1); /* the runner died before the line above */
 
-    (void)prctl(PR_SET_NAME, "ls-reader");
+    (void)prctl(PR_SET_NAME, name);
     if (readers->oom_score_fd >= 0) (void)close(readers->oom_score_fd);
 
     /* A client can repeat a query that crashes, and must not fill the disk that way. */
     (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
+}
 
+_Noreturn static void reader_process_main(const struct reader_processes *readers, struct runner *runner)
+{
     runner_reader_enter(runner);
     crash_watch_reader(runner_channel(runner)->board);
 
@@ -129,9 +133,9 @@ static void reader_processes_set_oom_score(const struct reader_processes *reader
     if (readers->oom_score_fd >= 0) (void)!write(readers->oom_score_fd, text, (size_t)bytes);
 }
 
-static int reader_process_start(void *context, struct runner *runner)
+/* Returns the pid or a negative errno, and 0 in the fork. */
+static int reader_process_fork(struct reader_processes *readers, const char *name)
 {
-    struct reader_processes *readers = context;
     const pid_t parent = getpid();
 
     /* The OOM killer must choose a reader before the runner. A confined reader cannot open the file with its score, so
@@ -141,7 +145,10 @@ static int reader_process_start(void *context, struct runner *runner)
 
     const uint64_t before_ns = clock_read_ns(CLOCK_THREAD_CPUTIME_ID);
     const pid_t pid = fork();
-    if (pid == 0) reader_process_main(readers, runner, parent);
+    if (pid == 0) {
+        reader_process_begin(readers, parent, name);
+        return 0;
+    }
     const int result = pid > 0 ? pid : -errno;
 
     reader_processes_set_oom_score(readers, readers->oom_score);
@@ -150,7 +157,23 @@ static int reader_process_start(void *context, struct runner *runner)
     /* A fork takes longer the more memory there is. It is only worthwhile for a query that takes longer still. */
     const uint64_t fork_ns = clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - before_ns;
     readers->slice_ns = MAX(READER_SLICE_NS_MIN, 2 * fork_ns);
+    return result;
+}
+
+static int reader_process_start(void *context, struct runner *runner)
+{
+    struct reader_processes *readers = context;
+    const int result = reader_process_fork(readers, "ls-reader");
+    if (result == 0) reader_process_main(readers, runner);
+
     readers->queried_ns = clock_read_ns(CLOCK_BOOTTIME);
+    return result;
+}
+
+static int reader_process_fork_snapshot(void *context, struct channel_board *board)
+{
+    const int result = reader_process_fork(context, "ls-snapshot");
+    if (result == 0) crash_watch_reader(board);
     return result;
 }
 
@@ -237,7 +260,8 @@ void reader_processes_open(struct reader_processes *readers, uint64_t timeout_ns
 {
     *readers = (struct reader_processes){
         .ops = {readers, reader_process_should_defer, reader_process_start, reader_process_has_ended,
-                reader_process_on_resume, reader_process_abandon, reader_process_is_isolated},
+                reader_process_on_resume, reader_process_abandon, reader_process_is_isolated,
+                .fork_snapshot = reader_process_fork_snapshot, .set_alarm = reader_process_set_alarm},
         .timeout_ns = timeout_ns,
         .slice_ns = READER_SLICE_NS_MIN,
         .oom_score_fd = open("/proc/self/oom_score_adj", O_RDWR | O_CLOEXEC),

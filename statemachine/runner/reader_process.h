@@ -17,7 +17,7 @@ struct thread_usage {
 };
 
 struct reader_processes {
-    struct reader_ops ops; /* for runner_env.readers; runner_env.now_ns must be CLOCK_BOOTTIME */
+    struct reader_ops ops; /* for runner_env.readers, with now_ns() as CLOCK_BOOTTIME, and snapshot_forks */
 
     /* The other members are private. */
     uint64_t timeout_ns, slice_ns;

@@ -194,7 +194,7 @@ static struct reply readers_queue(struct runner *runner, enum reader_use use)
 
 struct reply runner_readers_queue_rehearsal(struct runner *runner)
 {
-    unsigned channel_count = 0;
+    unsigned channel_count = runner->fork.channel.board != NULL;
     for (const struct deferred_query *query = runner->readers.queries; query != NULL; query = query->next)
         channel_count += query->channel.board != NULL;
 
@@ -227,15 +227,9 @@ static void reader_wake_no_thread(void *context, enum runner_thread thread)
     (void)context, (void)thread;
 }
 
-void runner_reader_enter(struct runner *runner)
+void runner_switch_channel(struct runner *runner, struct channel_board *board)
 {
-    struct deferred_query *query = runner->readers.starting;
-    query->outer = (struct runner_view){runner->env,  runner->channel, runner->profile,
-                                        runner->step, runner->backlog, runner->readers};
-    runner->readers.is_inside = true;
-    runner->backlog = (struct query_queue){0};
-
-    runner->channel = channel_at(query->channel.board, &query->channel.board->setup);
+    runner->channel = channel_at(board, &board->setup);
     runner->board = runner->channel.board;
     runner->env.wake_node = reader_wake_no_node;
     runner->env.wake = reader_wake_no_thread;
@@ -245,6 +239,16 @@ void runner_reader_enter(struct runner *runner)
 
     runner->profile = (struct runner_profile){0};
     runner_profile_open(runner);
+}
+
+void runner_reader_enter(struct runner *runner)
+{
+    struct deferred_query *query = runner->readers.starting;
+    query->outer = (struct runner_view){runner->env,  runner->channel, runner->profile,
+                                        runner->step, runner->backlog, runner->readers};
+    runner->readers.is_inside = true;
+    runner->backlog = (struct query_queue){0};
+    runner_switch_channel(runner, query->channel.board);
 
     /* The chunks of another query may be pending. */
     runner->step = (struct step_run){0};
@@ -409,19 +413,7 @@ static bool readers_start_next(struct runner *runner, enum reader_use use)
 
 static void deferred_pass_lines(struct runner *runner, struct deferred_query *query)
 {
-    struct mailbox *lines = &query->channel.lines;
-    struct mailbox_record line;
-    if (query->use == READER_FOR_REHEARSAL || !mailbox_peek(lines, &line)) return;
-
-    /* The node checks the content of a line, so only its size matters here. */
-    pthread_mutex_lock(&runner->lines_lock);
-    for (; mailbox_peek(lines, &line); mailbox_pass(lines))
-        if (line.count <= CHANNEL_TEXT_BYTES_MAX + sizeof(struct line_origin))
-            (void)mailbox_put(&runner->channel.lines, RECORD_LINE, line.bytes, line.count);
-    pthread_mutex_unlock(&runner->lines_lock);
-
-    (void)mailbox_release(lines);
-    runner->unannounced++;
+    if (query->use != READER_FOR_REHEARSAL && runner_pass_lines(runner, &query->channel.lines)) runner->unannounced++;
 }
 
 /* The reader has ended. Unless it has answered, the query has failed. */

@@ -41,6 +41,14 @@ struct reader_ops {
     /* Whether a reader would get a complete and private copy of the state machine, and so may change its state. The
      * runner has mapped channel_count channels for readers. NULL = never. */
     bool (*is_isolated)(void *context, unsigned channel_count);
+
+    /* The rest is only for runner_env.snapshot_forks, which also uses `exit`, and has_ended() on the writer thread. */
+
+    /* Fork for a snapshot. Returns like start(), and 0 in the fork, which reports a crash on this board. */
+    int (*fork_snapshot)(void *context, struct channel_board *board);
+
+    /* In that fork: end the process after this time, unless this is called again; 0 = never. */
+    void (*set_alarm)(uint64_t timeout_ns);
 };
 
 /* Long queries, exports and rehearsals each have so many readers. */
@@ -94,7 +102,8 @@ struct runner_env {
      * continues with wrong results from the map, and its output is dropped. */
     void (*exit)(void *context);
 
-    const struct reader_ops *readers; /* NULL = no query is interrupted */
+    const struct reader_ops *readers;        /* NULL = no query is interrupted */
+    const struct reader_ops *snapshot_forks; /* NULL = lockstep_machine.snapshot_in_fork is ignored */
 };
 
 /* Make a runner; the first runner_work() opens the state machine. `memory` is a prepared channel. The channel and

@@ -5,7 +5,8 @@
  * So the work is split between two threads:
  *   - Between two batches, the state machine thread "freezes" the state. It calls snapshot_begin(), which preserves
  *     the current state while commands continue, and then serializes the sessions a little at a time. A state
- *     machine without snapshot_begin() instead writes its whole state into the "spool", a buffer in memory.
+ *     machine without snapshot_begin() instead writes its whole state into the "spool", a buffer in memory,
+ *     unless it lets a fork hold the state (snapshot_fork.c).
  *   - The writer thread streams the frozen state to the node through a "sink".
  *   - The state machine thread releases the frozen state.
  *
@@ -204,8 +205,7 @@ static void frozen_hand_over(struct runner *runner)
     runner->env.wake(runner->env.context, RUNNER_WRITER);
 }
 
-#define SNAPSHOT_WRITE_FAILED "snapshot_write() returned an error"
-#define MAP_WRITE_FAILED      "out of memory while writing the map"
+#define MAP_WRITE_FAILED "out of memory while writing the map"
 
 /* The writer that snapshot_write() gets if the state machine has no snapshot_begin(). It buffers the output in
  * memory, so that commands do not wait for the disk or the network. */
@@ -253,7 +253,7 @@ static const char *spool_machine(struct runner *runner)
  * failure. */
 static const char *freeze_machine(struct runner *runner)
 {
-    if (runner->table.snapshot_begin == NULL) return spool_machine(runner);
+    if (runner->table.snapshot_begin == NULL) return snapshot_fork_start(runner) ? NULL : spool_machine(runner);
     runner->machine_is_frozen = runner->table.snapshot_begin(runner->machine, &runner->frozen_machine) == 0;
     return runner->machine_is_frozen ? NULL : "snapshot_begin() returned an error";
 }
@@ -349,6 +349,7 @@ static void frozen_release(struct runner *runner)
     runner_enter(runner, CALL_NONE);
 
     if (runner->map != NULL) map_thaw(runner->map);
+    snapshot_fork_release(runner);
     spool_drain(&runner->spool, NULL); /* not empty if the snapshot was never written */
     runner->has_pause_limit = false;
     if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false, 0);
@@ -520,6 +521,9 @@ static const char *state_write(struct runner *runner, struct sink *sink)
     if (runner->machine_is_frozen) {
         int rc = runner->table.snapshot_write(runner->machine, runner->frozen_machine, &sink->interface);
         if (rc != 0) return SNAPSHOT_WRITE_FAILED;
+    } else if (runner->fork.channel.board != NULL) {
+        const char *failure = snapshot_fork_drain(runner, &sink->interface);
+        if (failure != NULL) return failure;
     }
     section_end(sink);
 

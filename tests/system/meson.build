@@ -140,6 +140,7 @@ system_tests = {
   'shared_memory': ['shared_memory'],
   'shell': ['shell'],
   'snapshot': ['snapshot'],
+  'snapshot_fork': ['snapshot_fork', 'Forks', 'Kit'],
   'start_guide': ['guide', 'GettingStarted'],
   'state_faults': ['state_faults', 'Memory'],
   'status': ['status', 'RealNodes'],
@@ -233,6 +234,7 @@ if get_option('b_sanitize').contains('address')
     'replay',
     'restart',
     'shared_memory',
+    'snapshot_fork',
     'support',
     'watch',
   ]

@@ -338,7 +338,7 @@ struct lockstep_machine {
     /* Snapshots let lockstep compact the log, and carry the state to other members and to new versions.
      * snapshot_write is called between two commands, with snapshot = NULL, and writes the current state without
      * changing it. The bytes go into memory, at most runner.memory of them. Commands and queries wait for this call,
-     * but not for the disk. Returns 0, or a negative number, which gives up only this snapshot.
+     * but not for the disk; see snapshot_in_fork. Returns 0, or a negative number, which gives up only this snapshot.
      * Another process restores each snapshot, and compares hash(), before the snapshot replaces the log. */
     int (*snapshot_write)(void *machine, void *snapshot, struct lockstep_writer *writer) LOCKSTEP_OPTIONAL;
 
@@ -351,9 +351,9 @@ struct lockstep_machine {
     int (*query)(void *machine, const uint8_t *query, size_t query_bytes,
                  struct lockstep_replies *replies) LOCKSTEP_OPTIONAL;
 
-    /* Offer these two if commands cannot wait for snapshot_write. snapshot_begin freezes the state in constant time,
-     * and returns like snapshot_write. That function then writes the frozen state from another thread, while apply
-     * continues. snapshot_end frees the frozen state. */
+    /* Offer these two if commands cannot wait for snapshot_write, and snapshot_in_fork is no option. snapshot_begin
+     * freezes the state in constant time, and returns like snapshot_write. That function then writes the frozen state
+     * from another thread, while apply continues. snapshot_end frees the frozen state. */
     int (*snapshot_begin)(void *machine, void **ret_snapshot) LOCKSTEP_OPTIONAL;
     void (*snapshot_end)(void *machine, void *snapshot) LOCKSTEP_OPTIONAL;
 
@@ -377,6 +377,13 @@ struct lockstep_machine {
 
     /* Set by a runtime: its version, and the metrics that it shows to the operator. */
     const struct lockstep_runtime *runtime LOCKSTEP_OPTIONAL;
+
+    /* Since 0.6. Set this to 1, and commands continue during a snapshot: lockstep calls snapshot_write, with
+     * snapshot = NULL, in a forked copy of the process. That copy has only the calling thread, so the function must not
+     * depend on another thread or its locks. No part of the state may be in MAP_SHARED memory, which a fork does not
+     * freeze. The function may call host->log; its metrics and its changes to memory are lost.
+     * Some snapshots are still written without a fork, such as the one for an upgrade. Excludes snapshot_begin. */
+    uint64_t snapshot_in_fork LOCKSTEP_OPTIONAL;
 };
 
 /* The symbol that a plugin exports. This declaration makes the symbol visible; define it like this:

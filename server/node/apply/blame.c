@@ -116,7 +116,7 @@ static void child_count_optional_fault(struct apply *apply, struct child *child,
     /* A successful snapshot forgives earlier faults, unless snapshot_end() then fails. The board does not distinguish
      * that call from snapshot_begin(), but only the latter needs memory. */
     bool failed_to_release = child->status.call.kind == CALL_SNAPSHOT && fault.call == CALL_SNAPSHOT &&
-                             !child->status.spools && child->memory_fault != MEMORY_FAULT_FULL;
+                             !child->status.spools && !child->status.forks && child->memory_fault != MEMORY_FAULT_FULL;
     if (child_private(child)->has_written && !failed_to_release) all->snapshot_faults = 0;
 
     if (fault.call == CALL_HASH) all->hash_faults++;

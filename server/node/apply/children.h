@@ -69,6 +69,7 @@ struct child {
     struct runner_configuration configuration; /* of a snapshot from the disk */
     uint64_t state_bytes;                      /* the size of a parent's snapshot */
     uint64_t spool_ns;                         /* how long the parent paused to take that snapshot */
+    uint64_t last_spool_ns;                    /* the last such pause of this child, or else the parent's; 0 = none */
     struct log_point start, end;               /* the part of the log that this child applies; end.index 0 = open */
 
     raft_index granted;           /* the child has received no later entry */

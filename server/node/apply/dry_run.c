@@ -11,7 +11,10 @@
  * the active version on the leader only. At most two of these children exist at a time.
  *
  *   running machine ─> [original] ─> candidate ─> reader
- *                                              └> [way_back] */
+ *                                              └> [way_back]
+ *
+ * For a plain state machine, the child that has verified the snapshot has the place of `original`, on every member. So
+ * the running machine takes one snapshot at most. */
 #include <stdio.h>
 #include <string.h>
 
@@ -35,14 +38,16 @@ struct node_dry_run {
     struct child *candidate;  /* runs the new version */
     struct child *reader;     /* runs the new version too, and restores a snapshot that `candidate` writes */
     struct child *active;     /* runs the current version, and verifies that version's snapshot */
-    struct child *replay;     /* runs the current version up to the entry at which the replica fails */
+    struct child *replay;     /* runs the current version from the log, in place of the running machine */
     struct child *original;   /* runs the current version, and keeps the state that `candidate` has converted */
     struct child *way_back;   /* runs the current version, and restores a snapshot that `candidate` writes */
     enum dry_run_phase phase; /* of the started candidate */
     bool changes_state;       /* a managed state has another hash after the conversion */
     char original_why[NODE_WHY_BYTES_MAX]; /* why `original` has failed; "" = it has not */
-    unsigned starts;                       /* the attempts so far */
-    struct machine_version version;        /* of the candidate, once it has passed */
+    uint64_t paused_ns;                    /* for how long the running machine has paused for this dry run */
+    bool candidate_pauses;          /* the candidate's snapshot adds to that, because the running machine takes it */
+    unsigned starts;                /* the attempts so far */
+    struct machine_version version; /* of the candidate, once it has passed */
 };
 
 const struct dry_run_report *node_dry_run_report(const struct apply *apply)
@@ -115,17 +120,47 @@ static bool dry_run_has_work_to_check(const struct apply *apply)
     return apply->dry_run->scope.checks_work && node_record(apply)->active.runtime.format != 0;
 }
 
-/* A replica that fails at a command offers no state, and its newest snapshot lacks the recent timers, jobs and rows
- * that the candidate has to check. So a child replays the log up to that command's entry. Returns false while
- * that goes on. If the replay fails, t->replay is NULL and the snapshot must do, because the upgrade may be the fix. */
+static bool dry_run_may_use_live_state(const struct apply *apply)
+{
+    const struct runner_status *running = node_machine_status(apply);
+    return node_snapshot_flaw(apply) != FLAW_NOT_FROZEN && running->applied_index != 0 && !running->at_end &&
+           !node_machine_fails(apply);
+}
+
+/* Whether commands would wait for the running machine's snapshot. */
+static bool dry_run_would_pause(const struct apply *apply)
+{
+    return node_machine_status(apply)->spools && dry_run_may_use_live_state(apply);
+}
+
+uint64_t node_dry_run_expected_pause_ns(const struct apply *apply)
+{
+    return dry_run_would_pause(apply) ? apply->machine->child->last_spool_ns : 0;
+}
+
+/* The entry before which a replay of the log takes the place of the running machine; 0 = none does.
+ * - A replica that fails at a command offers no state, and its newest snapshot lacks the recent timers, jobs and rows
+ *   that the candidate has to check.
+ * - A pause whose length has never been measured could be one that the operator would not accept. */
+static raft_index dry_run_replay_end(const struct apply *apply)
+{
+    if (dry_run_has_work_to_check(apply) && apply->machine->suspects_last != 0) return apply->machine->fault_at.index;
+
+    const bool has_unknown_pause = dry_run_would_pause(apply) && apply->machine->child->last_spool_ns == 0;
+    return has_unknown_pause ? node_machine_status(apply)->applied_index + 1 : 0;
+}
+
+/* Replays the log if necessary, and returns false while that goes on. If the replay fails, t->replay is NULL and the
+ * dry run continues without it, because the upgrade may be the fix. */
 static bool dry_run_replay_is_over(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     if (t->replay == NULL) {
-        if (!dry_run_has_work_to_check(apply) || apply->machine->suspects_last == 0 || t->starts > 0) return true;
+        const raft_index end_index = dry_run_replay_end(apply);
+        if (end_index == 0 || t->starts > 0) return true;
 
         const struct child_plan plan = {
-            .is_dry_run = true, .applies = true, .end = {apply->machine->fault_at.index, 0}, .answer_from = UINT64_MAX};
+            .is_dry_run = true, .applies = true, .end = {end_index, 0}, .answer_from = UINT64_MAX};
         t->replay = node_child_open(apply, &plan);
         return t->replay == NULL;
     }
@@ -195,14 +230,23 @@ static void dry_run_start(struct apply *apply)
     /* `active`, if any, has now tried to restore the running version's snapshot. A fault of that child does not
      * block the upgrade, which may be the fix. Only a snapshot that silently loses state does. */
     bool is_verified = child_runs(t->active) || (t->active != NULL && child_is_blamed(t->active));
-    bool uses_live_state = node_snapshot_flaw(apply) != FLAW_NOT_FROZEN && running->applied_index != 0 &&
-                           !running->at_end && !node_machine_fails(apply);
+    const bool uses_live_state = dry_run_may_use_live_state(apply);
     bool loses;
     if (is_verified)
         loses = child_found_state_wrong(t->active);
     else
         loses = !uses_live_state && node_snapshot_flaw(apply) == FLAW_LOSES_STATE;
-    node_child_close(apply, &t->active);
+
+    /* After a failed fork, the next snapshot would pause commands, and the operator has not been asked. */
+    const bool has_no_snapshot = child_has_ended(t->active) && t->active->fault.cause == CAUSE_STATE &&
+                                 t->active->fault.detail == LOCKSTEP_ENOTFOUND;
+    if (has_no_snapshot && running->forks && t->replay == NULL) {
+        dry_run_fail(apply, "", t->active->why);
+        return;
+    }
+
+    if (t->active != NULL && t->replay == NULL) t->paused_ns += t->active->spool_ns;
+    if (!child_runs(t->active)) node_child_close(apply, &t->active);
 
     if (loses || (!is_verified && t->starts++ == DRY_RUN_STARTS_MAX)) {
         dry_run_fail_active(apply,
@@ -211,18 +255,21 @@ static void dry_run_start(struct apply *apply)
         return;
     }
 
-    if (t->replay != NULL) {
-        plan.source = CHILD_FROM_PARENT;
+    if (t->active != NULL) {
+        node_child_close(apply, &t->replay);
+        plan.parent = t->active;
+    } else if (t->replay != NULL) {
         plan.parent = t->replay;
     } else if (uses_live_state) {
-        plan.source = CHILD_FROM_PARENT;
         plan.parent = apply->machine->child;
+    }
+    plan.source = plan.parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST;
+    t->candidate_pauses = plan.parent == apply->machine->child;
 
-        /* Verify first, if a hash allows it. The built-in runtimes check their snapshots themselves. */
-        if (running->has_state_hash && !running->has_runtime && !is_verified) {
-            t->active = node_child_open(apply, &plan);
-            return;
-        }
+    /* Verify first, if a hash allows it. The built-in runtimes check their snapshots themselves. */
+    if (uses_live_state && running->has_state_hash && !running->has_runtime && !is_verified) {
+        t->active = node_child_open(apply, &plan);
+        return;
     }
 
     t->details.misses_recent_work = dry_run_has_work_to_check(apply) && node_machine_fails(apply) && t->replay == NULL;
@@ -412,7 +459,9 @@ static bool dry_run_has_checked_rows(struct apply *apply)
     const bool is_done = !dry_run_checks_rows(candidate);
     const bool reads_rows = !is_done || details->is_counting || dry_run_checks_rows(apply->dry_run->way_back);
 
-    details->pause_ns = candidate->spool_ns + board->restore_ns;
+    details->switch_pause_ns = candidate->spool_ns + board->restore_ns;
+    details->pause_ns = apply->dry_run->paused_ns + details->switch_pause_ns;
+    if (apply->dry_run->candidate_pauses) details->pause_ns += candidate->spool_ns;
     details->checking_ns = reads_rows ? details->checking_ns + apply->passed_ns : 0;
     details->checked_rows = board->checked_rows;
     details->check_total = board->check_total;
@@ -525,9 +574,10 @@ void node_dry_run_step(struct apply *apply)
     else if (needs_candidate)
         dry_run_start_from_original(apply);
 
-    /* Free the replay once it has handed its state over. If it has failed instead, closing it restarts the dry run. */
+    /* Free a parent once it has handed its state over. If it has failed instead, closing it restarts the dry run. */
     const bool has_handed_over = t->candidate != NULL && t->candidate->plan.parent == NULL;
     if (has_handed_over || child_has_ended(t->replay)) node_child_close(apply, &t->replay);
+    if (has_handed_over || (t->candidate != NULL && child_has_ended(t->active))) node_child_close(apply, &t->active);
 
     if (child_has_ended(t->candidate)) dry_run_child_ended(apply, t->candidate);
     if (child_has_ended(t->reader)) dry_run_child_ended(apply, t->reader);

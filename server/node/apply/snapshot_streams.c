@@ -76,7 +76,7 @@ bool stream_begin(struct apply *apply, struct child_private *c, const struct mai
         c->successor = successor;
         c->sink = &successor->child.channel.inbox;
         successor->child.base = begin.base;
-        successor->child.spool_ns = begin.spool_ns;
+        successor->child.spool_ns = successor->child.last_spool_ns = begin.spool_ns;
         successor->child.granted = successor->given = begin.base.index;
 
         /* The snapshot brings only the memtable, and the successor opens the same SSTables. */
@@ -87,6 +87,7 @@ bool stream_begin(struct apply *apply, struct child_private *c, const struct mai
 
     c->streaming = (enum state_purpose)begin.purpose;
     c->streaming_index = begin.base.index;
+    if (begin.spool_ns != 0) c->child.last_spool_ns = begin.spool_ns;
     tables->has_spilled |= c->streaming == STATE_FOR_SPILL;
     if (c->streaming == STATE_FOR_STORAGE) c->child.saved_ns = c->child.status.apply_ns;
     if (c->wanted == c->streaming) c->wanted = STATE_UNWANTED;

@@ -206,8 +206,10 @@ static void verification_status(const struct apply *apply, struct node_status *r
         problem_advise(&text, NODE_SUBSTITUTE_ADVICE, version_hex(&v->version).text);
         node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_MACHINE_DEGRADED, &text);
     } else if (v->flaw == FLAW_NOT_FROZEN) {
-        node_warn_advising(ret, PROBLEM_MACHINE_DEGRADED,
-                           "upgrade to a state machine whose snapshot_begin() freezes the state",
+        const char *advice = node_machine_status(apply)->forks
+                                 ? "upgrade to a state machine that keeps no state in MAP_SHARED memory"
+                                 : "upgrade to a state machine whose snapshot_begin() freezes the state";
+        node_warn_advising(ret, PROBLEM_MACHINE_DEGRADED, advice,
                            "the state machine cannot restore a snapshot that it writes concurrently with commands, so "
                            "commands wait for its snapshots");
     } else if (v->why[0] != 0) {

@@ -91,8 +91,9 @@ struct dry_run_scope {
 
 /* The findings that the leader does not report to the other members. */
 struct dry_run_details {
-    uint64_t pause_ns;    /* how long commands would wait for the state to be converted; 0 until that is known */
-    uint64_t checking_ns; /* for how long the rows have been checked; 0 before and after the check (BG5) */
+    uint64_t switch_pause_ns; /* how long commands would wait for the state to be converted; 0 until that is known */
+    uint64_t pause_ns;        /* the same, plus the time for which they have waited for this dry run */
+    uint64_t checking_ns;     /* for how long the rows have been checked; 0 before and after the check (BG5) */
     uint64_t checked_rows, check_total;
     char warning[384];                  /* from that check */
     bool misses_recent_work;            /* the replica fails, and only its newest snapshot could be checked */
@@ -108,6 +109,8 @@ struct dry_run_details {
 
 const struct dry_run_details *node_dry_run_details(const struct apply *apply);
 const struct dry_run_report *node_dry_run_report(const struct apply *apply);
+/* For how long a dry run that began now would pause commands, judging by the last snapshot. */
+uint64_t node_dry_run_expected_pause_ns(const struct apply *apply);
 /* Begin the leader's dry run, in place of any other dry run. */
 void node_dry_run_begin(struct apply *apply, const struct version_id *id, struct dry_run_scope scope);
 void node_dry_run_end(struct apply *apply);

@@ -187,7 +187,7 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "At a lag of 5 s or more, the node is not ready, unless all voters lag alike. Leadership goes "
                          "to a much faster voter, if there is one.",
             .to_do = "Wait if the node or its state machine has just started, or is being upgraded. For snapshots, "
-                     "implement snapshot_begin(). Otherwise lower the load, or give the "
+                     "set snapshot_in_fork in a plain state machine. Otherwise lower the load, or give the "
                      "node a faster host.",
         },
     [PROBLEM_SNAPSHOT_INSTALL_FAILED] =

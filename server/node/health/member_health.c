@@ -348,8 +348,10 @@ struct lag_cause {
 static struct lag_cause health_snapshot_cause(const struct health *health, const struct node_status *status)
 {
     const char *fact = "its state machine has paused for a snapshot";
+    if (status->runner.forks) return (struct lag_cause){fact, "the log says why that snapshot was not taken in a fork"};
     if (status->runner.spools)
-        return (struct lag_cause){fact, "implement snapshot_begin(), so that commands continue during a snapshot"};
+        return (struct lag_cause){fact, "set `.snapshot_in_fork = 1` in its table, so that commands continue during "
+                                        "a snapshot"};
     if (node_verification_needs_pause(&health->apply))
         return (struct lag_cause){fact, "implement hash(), and make snapshot_begin() freeze the whole state"};
     return (struct lag_cause){fact, "if that recurs, make snapshot_begin() faster"};

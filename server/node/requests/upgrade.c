@@ -38,7 +38,7 @@ struct node_upgrade {
     bool has_used_configured;       /* the configured file has been the active version since this node started */
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the dry run, as the beginning of a sentence */
     char warning[4096]; /* further lines, about the findings and the first member with a warning; valid with `tried` */
-    uint64_t pause_ns;  /* as measured by the dry run */
+    uint64_t pause_ns, switch_pause_ns; /* as in struct dry_run_details */
 };
 
 static bool upgrade_is_preparing(const struct requests *requests)
@@ -160,6 +160,22 @@ static bool upgrade_is_logged(const struct requests *requests, const struct vers
     return version_same(&newest->active.id, id) && !upgrade_is_blocked(requests);
 }
 
+/* Ends the upgrade if its dry run alone would pause commands for too long, and returns whether it has. */
+static bool upgrade_stop_before_dry_run(struct requests *requests)
+{
+    struct node_upgrade *u = requests->upgrade;
+    const uint64_t pause_ms = node_dry_run_expected_pause_ns(&requests->apply) / NODE_MS;
+    if (u->request.pause_ms_max == 0 || pause_ms <= u->request.pause_ms_max) return false;
+
+    u->result.pause_ms = 2 * pause_ms;
+    u->result.needs_confirmation = true;
+    upgrade_end(requests, LOCKSTEP_EINVAL,
+                "this upgrade pauses all commands twice: for about %.1f s for the snapshot of its dry run, and at "
+                "least as long while the new version takes over",
+                (double)pause_ms / 1000);
+    return true;
+}
+
 static void upgrade_begin(struct requests *requests, const struct node_machine_request *request)
 {
     struct node_upgrade *u = requests->upgrade;
@@ -178,6 +194,7 @@ static void upgrade_begin(struct requests *requests, const struct node_machine_r
                                .index = newest->active_index};
 
     if (is_logged) return; /* just await the result */
+    if (upgrade_stop_before_dry_run(requests)) return;
 
     u->step = UPGRADE_DRY_RUN;
     u->scope = upgrade_scope(request);
@@ -225,6 +242,7 @@ static void upgrade_follow_dry_run(struct requests *requests)
     struct node_upgrade *u = requests->upgrade;
     const struct dry_run_details *details = node_dry_run_details(&requests->apply);
     u->pause_ns = details->pause_ns;
+    u->switch_pause_ns = details->switch_pause_ns;
     if (details->is_examined && upgrade_stop_for_confirmation(requests)) return;
 
     if (details->is_counting) {
@@ -421,9 +439,9 @@ static void upgrade_switch(struct requests *requests)
     const bool is_partial = upgrade_leaves_shards_out(requests);
     snprintf(u->result.text, sizeof u->result.text, "switching to the new version%s%s", halt->at.index != 0 ? ": " : "",
              halt->at.index != 0 ? halt->why : "");
-    if (halt->at.index == 0 && u->pause_ns >= UPGRADE_NOTABLE_PAUSE_NS)
+    if (halt->at.index == 0 && u->switch_pause_ns >= UPGRADE_NOTABLE_PAUSE_NS)
         text_append(u->result.text, sizeof u->result.text, ", which pauses commands for about %.1f s",
-                    upgrade_pause_seconds(u));
+                    (double)u->switch_pause_ns / (1000 * NODE_MS));
     if (requests->effects.commit < u->index) return;
 
     u->result.index = record->active_index;

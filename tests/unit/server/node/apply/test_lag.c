@@ -193,7 +193,7 @@ TEST(long_snapshot_on_all_nodes_is_named_and_leaves_them_ready)
     trickle(12);
 
     ck_assert_uint_eq(cluster_warning_count(cluster, leader), warnings_before + 1);
-    expect_commands_wait("has paused for a snapshot; implement snapshot_begin()");
+    expect_commands_wait("has paused for a snapshot; set `.snapshot_in_fork = 1`");
     expect_all_ready();
     ck_assert_uint_eq(term(), before);
 }

@@ -101,6 +101,50 @@ TEST(pause_above_the_limit_needs_confirmation)
     expect_healthy(CLUSTER_V2);
 }
 
+/* The cluster's snapshots are spooled, and each takes 3 s. */
+static struct node_machine_request begin_with_slow_snapshots(uint32_t pause_ms_max)
+{
+    begin_with((struct cluster_options){.nodes = 1, .spools_from = CLUSTER_V1, .spool_ns = 3 * SECOND});
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+
+    struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
+    request.pause_ms_max = pause_ms_max;
+    return request;
+}
+
+/* Returns the first result that is not a timeout. */
+static int operate_patiently(struct node_machine_request request)
+{
+    int rc = LOCKSTEP_ETIMEDOUT;
+    for (unsigned i = 0; i < 10 && rc == LOCKSTEP_ETIMEDOUT; i++) rc = operate(leader, request);
+    return rc;
+}
+
+TEST(dry_run_replays_the_log_instead_of_risking_a_pause_of_unknown_length)
+{
+    const struct node_machine_request request = begin_with_slow_snapshots(2000);
+
+    expect_refusal(operate_patiently(request), "pauses all commands for about 3.0 s");
+    ck_assert_uint_eq(cluster_node(cluster, leader)->machine->child->last_spool_ns, 0);
+}
+
+TEST(dry_run_that_would_pause_for_long_asks_first_and_then_pauses_once)
+{
+    struct node_machine_request request = begin_with_slow_snapshots(2000);
+    propose_many(cluster, leader, 200, 1);
+    run_until(node_snapshot_index(&cluster_node(cluster, leader)->apply) != 0, MINUTE);
+    const uint64_t starts = status_of(cluster, leader).counters.machine_starts;
+
+    expect_refusal(operate(leader, request), "twice: for about 3.0 s for the snapshot of its dry run");
+    ck_assert(result.needs_confirmation && result.pause_ms != 0);
+    ck_assert_uint_eq(status_of(cluster, leader).counters.machine_starts, starts);
+
+    request.ticket++;
+    request.pause_ms_max = 0;
+    expect_done(operate_patiently(request));
+    expect_words(result.text, "pauses commands for about 6.0 s");
+}
+
 TEST(upgrade_without_a_way_back_stops_only_a_request_that_asks_for_that)
 {
     begin();
