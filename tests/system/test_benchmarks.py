@@ -66,6 +66,10 @@ class Benchmarks(Case):
         out = self.bench("pauses", "--states small --tries 1 --nodes 1", "--dir", self.directory)
         self.check_rows(out, "small")
 
+    def test_snapshots_measures_a_snapshot_and_a_dry_run(self):
+        out = self.bench("snapshots", "--megabytes 8 --log 1MiB --no-release", "--dir", self.directory)
+        self.check_rows(out, "snapshot: longest wait, ms", "dry run: longest wait, ms")
+
     def test_state_compares_two_builds(self):
         options = "--keys 10000 --rounds 1 --memtables 10 --bandwidth 500"
         out = self.bench("state", options, "--old-build", settings.BUILD, "--dir", self.directory)
