@@ -517,6 +517,21 @@ TEST_LOOP(a_changed_function_fails_the_dry_run_and_is_rebuilt_if_forced, 0, 4) /
     ck_assert(read_index(&by_group) == 0 && read_index(&by_tag) == 0);
 }
 
+TEST(a_correct_index_stays_readable_while_it_is_verified_beside_writes) /* TB3 */
+{
+    upgrade(GROUP);
+    fill(LARGE);
+    upgrade(OTHER_GROUP);
+    ck_assert(has_work());
+
+    /* The verification has passed the first rows, but not the last. */
+    ck_assert(DELETE(0) == 0 && DELETE(1) == 0 && PUT(LARGE, .rank = 1) == 0);
+    while (has_work()) {
+        direct_tick(&machine, LOCKSTEP_TICK);
+        ck_assert_int_eq(read_index(&by_group), 0);
+    }
+}
+
 static int raise_ranks(struct lockstep_state *state)
 {
     for (struct lockstep_range rows = {.prefix = lockstep_text("item/")}; lockstep_next(state, &rows);) {
