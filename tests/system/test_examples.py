@@ -13,6 +13,7 @@ from harness import process, settings
 from harness.api import CALL_SECONDS, Client, again
 from harness.case import main
 from harness.guides import GuideCase, steps
+from harness.waiting import until
 
 # The kit checks the invariant after every order, which would be too slow for a full book.
 FULL_BOOK = """
@@ -64,11 +65,18 @@ class ExampleCase(GuideCase):
         self.assertEqual(code, 0, f"{command}\n{out}{errors}")
         return out
 
+    def follow_backup(self, command):
+        output = pathlib.Path(self.directory, "follow.out")
+        self.addCleanup(process.end, process.start(command.split(), output, self.environment, self.directory))
+        until(lambda: "has the state" in output.read_text(), settings.timeout(60), output.read_text)
+
     def follow_readme(self):
         for command, shown in self.steps:
             if command.startswith("lockstep local"):
                 started = self.follow([(command, shown)])
                 self.environment["LOCKSTEP_ENDPOINTS"] = ",".join(self.endpoints)
+            elif command.startswith("lockstep backup follow"):
+                self.follow_backup(command)
             elif command.startswith("kill"):
                 leader = re.search(r"(n\d) leads", started)[1]
                 pid = re.search(rf"{leader} .* pid (\d+)", started)[1]
@@ -91,6 +99,7 @@ class CClient(ExampleCase):
 
 class OrderBook(ExampleCase):
     example = "orderbook"
+    varying = re.compile(r" +\d+(?=\.\d  trade)")  # the position of an event
 
     def test_the_readme_builds_tests_and_trades(self):
         """The further checks are part of this test because the build is expensive."""
