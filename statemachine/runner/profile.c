@@ -278,7 +278,8 @@ uint32_t runner_profile_row_of_reader(struct runner *runner, const struct channe
     const struct profile_key key = reader->profile->rows[PROFILE_FIXED_ROWS].key;
     if (!profile_key_is_valid(&key)) return PROFILE_ROW_UNNAMED + PROFILE_QUERY;
 
-    return profile_find_row(runner, key.kind, "", key.name);
+    /* A rehearsal counts as a query, too: it has no position, and only this node knows about it. */
+    return profile_find_row(runner, PROFILE_QUERY, "", key.name);
 }
 
 /* Count calls that have run elsewhere, and so belong to no span. */

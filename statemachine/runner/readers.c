@@ -451,16 +451,18 @@ static void deferred_watch(struct runner *runner, struct deferred_query *query)
 static bool deferred_pass_crash(struct runner *runner, struct deferred_query *query)
 {
     const struct channel_board *board = query->channel.board;
+    const bool is_rehearsal = query->use == READER_FOR_REHEARSAL;
+    if (is_rehearsal) query->fault.call = CALL_APPLY;
     struct fault_text why = fault_text(query->fault);
 
     /* SIGKILL most likely comes from the OOM killer. */
     const bool was_killed = query->fault.cause == CAUSE_SIGNAL && query->fault.detail == SIGKILL;
 
     /* The OOM killer chooses readers first, whoever has used the memory, so that says nothing about a command. */
-    if (query->use == READER_FOR_REHEARSAL)
-        return runner_answer_deferred(runner, query->tag,
-                                      &(struct reply){.error = was_killed ? LOCKSTEP_EFULL : LOCKSTEP_EMACHINE}, 0);
+    if (is_rehearsal && was_killed)
+        return runner_answer_deferred(runner, query->tag, &(struct reply){.error = LOCKSTEP_EFULL}, 0);
 
+    if (is_rehearsal) text_append(why.text, sizeof why.text, " in a rehearsal");
     if (was_killed || board->out_of_memory) text_append(why.text, sizeof why.text, ", probably for lack of memory");
 
     const struct reply reply = {
@@ -469,7 +471,7 @@ static bool deferred_pass_crash(struct runner *runner, struct deferred_query *qu
 
     const struct backtrace backtrace = channel_backtrace(board, &runner->setup.file, query->fault.cause);
     runner_profile_add_crash(runner, runner_profile_row_of_reader(runner, &query->channel), &backtrace, why.text);
-    runner_log(runner, "a long query has failed, and commands continue: %s", why.text);
+    if (!is_rehearsal) runner_log(runner, "a long query has failed, and commands continue: %s", why.text);
     return true;
 }
 

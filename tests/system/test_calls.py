@@ -11,7 +11,7 @@ from google.protobuf import descriptor_pb2, message_factory
 from harness import process, settings
 from harness.api import CALL_SECONDS, trailers
 from harness.case import Case, main
-from harness.cluster import STEADY
+from harness.cluster import STEADY, until
 
 SUPPORT = settings.BUILD / "tests/support"
 FILES = descriptor_pb2.FileDescriptorSet.FromString((SUPPORT / "service_machine.pb").read_bytes()).file
@@ -77,6 +77,10 @@ class Rehearsals(CallsCase):
 
         self.assertEqual(call("Get").number, 5)
         self.assertEqual(self.leader.metric("commands_skipped_total"), 1)
+
+        # The operator must still see the crashes that no longer reach the log, on any node.
+        command = [settings.PROGRAM, "machine", "calls", "--to", self.leader.client_endpoint]
+        until(lambda: "in a rehearsal" in process.run(command)[1], 60, "the leader lists the rehearsal")
 
 
 class Calls(CallsCase):

@@ -106,8 +106,9 @@ static const char *error_text(struct api *api, int error, const char *what, char
     case LOCKSTEP_EDENIED: return "the client lacks a permission for this request; the node's refusals.log names it";
     case LOCKSTEP_EREPLIED: return CALL_REPLY_EVICTED;
     case LOCKSTEP_EQUARANTINED:
-        return "a command of this client with the same bytes crashed or hung the state machine in the last minute, or "
-               "in a rehearsal";
+        return "the command has crashed or hung the state machine, in a rehearsal or when this client sent it in the "
+               "last "
+               "minute; an operator can see why with `lockstep machine calls`";
     case LOCKSTEP_EMACHINE: return "the state machine failed on this query, now or less than a minute ago";
     default:
         snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s failed: %s", what, lockstep_error_text(error));

@@ -713,7 +713,8 @@ TEST_LOOP(a_rehearsal_tells_whether_a_command_fails_and_has_no_effects, 0, sizeo
     ck_assert(answer.is_deferred);
 
     const struct profile_row *row = &rig.channel.profile->rows[PROFILE_ROW_UNNAMED + PROFILE_QUERY];
-    ck_assert(row->calls[PROFILE_OK] == 0 && row->calls[PROFILE_FAULTED] == 0);
+    ck_assert_uint_eq(row->calls[PROFILE_OK], 0);
+    ck_assert_uint_eq(row->calls[PROFILE_FAULTED], rehearsals[_i].error == LOCKSTEP_EMACHINE);
     ck_assert(command_count == 1 && !rig_status(&rig).failed);
     ck_assert_str_eq(rig_line(&rig), "");
 }
