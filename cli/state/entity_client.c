@@ -53,10 +53,12 @@ int entity_call(struct entity_client *entities, enum pb_kind kind, const char *w
     buffer_open(&bytes, SIZE_MAX / 4);
     *result = (struct lockstep_result){.error = LOCKSTEP_ENOMEM, .text = "out of memory"};
     if (pb_append_as(type, &bytes, request))
-        (void)client_request_wait(
-            entities->shard != NULL ? entities->shard : entities->client,
-            &(struct method_request){.kind = kind, .bytes = slice_of_buffer(&bytes), .idempotency_key = entities->key},
-            result);
+        (void)client_request_wait(entities->shard != NULL ? entities->shard : entities->client,
+                                  &(struct method_request){.kind = kind,
+                                                           .bytes = slice_of_buffer(&bytes),
+                                                           .idempotency_key = entities->key,
+                                                           .is_local = entities->is_local},
+                                  result);
     buffer_close(&bytes);
 
     if (result->error == 0 && result->code == 0 &&

@@ -13,6 +13,7 @@ struct entity_client {
     struct lockstep_client *client;
     struct lockstep_client *shard; /* gets the calls in place of `client`; NULL = each call finds its shard */
     const char *key;               /* the idempotency key of the next command; NULL = none */
+    bool is_local;                 /* as in struct method_request */
     void *context;                 /* of entity_client_run() */
     /* The end of the last call; valid until the next call. */
     struct lockstep_result result;

@@ -51,9 +51,9 @@ static void state_usage_print(const struct pb_usage *usage)
 
 /* Connect, and read the usage into ret->response, which also reveals the kind of state machine. The caller closes
  * the client, even after a failure. */
-static int state_open(const struct cli *cli, struct entity_client *ret)
+static int state_open(const struct cli *cli, bool is_local, struct entity_client *ret)
 {
-    *ret = (struct entity_client){.cli = cli};
+    *ret = (struct entity_client){.cli = cli, .is_local = is_local};
     int rc = cli_connect(cli, &ret->client);
     if (rc != EXIT_OK || ENTITY_CALL(ret, KIND_GET_USAGE, NULL, &(struct pb_empty){0}) == EXIT_OK) return rc;
 
@@ -149,7 +149,7 @@ static int state_call(struct entity_client *entities, const struct pb_limits *ch
 static int state_connect_and_call(const struct cli *cli, struct pb_limits change)
 {
     struct entity_client entities;
-    int rc = state_open(cli, &entities);
+    int rc = state_open(cli, false, &entities);
     if (rc == EXIT_OK) rc = state_call(&entities, &change);
     lockstep_client_close(entities.client);
     return rc;
@@ -176,10 +176,12 @@ static int state_limits_run(struct cli *cli)
 
 /* --- state list --- */
 
-enum { LIMIT, TIMERS };
+enum { LIMIT, TIMERS, LOCAL };
 static const struct cli_flag list_flags[] = {
     [LIMIT] = {"limit", "N", "list at most N keys"},
     [TIMERS] = {"timers", NULL, "list timers by name instead of keys"},
+    [LOCAL] = {"local", NULL,
+               "read the contacted node's state, which may be stale; works while the members' states differ"},
     {NULL, NULL, NULL},
 };
 
@@ -237,7 +239,7 @@ static int state_list_run(struct cli *cli)
     if (!shown_word_read(cli->word_count > 0 ? cli->words[0] : "", prefix, sizeof prefix, &request.prefix))
         return cli_fail(cli, EXIT_USAGE, "state list", KEY_ADVICE, "'%.60s' is not a valid key prefix", cli->words[0]);
 
-    rc = state_open(cli, &entities);
+    rc = state_open(cli, cli->values[LOCAL] != NULL, &entities);
     if (rc == EXIT_OK && !entities.response.usage.managed)
         rc = cli_fail(cli, EXIT_REFUSED, "state list", "use 'lockstep list'",
                       "the machine of this cluster has entities, and no keys");

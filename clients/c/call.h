@@ -44,12 +44,13 @@ struct method_request {
     uint32_t deadline_ms;        /* 0 = the client's default */
     const char *idempotency_key; /* NULL = none; at most 128 bytes */
     bool key_is_brief;           /* the key may be forgotten after a minute */
+    bool is_local;               /* a query reads the contacted node's state, which may be stale */
     bool leaves_reply;           /* a pending answer is the result */
     /* While a node is working on the request, the deadline is extended up to this limit. 0 = never. */
     uint32_t deadline_ms_max;
 };
 
-/* Start a proposal or a linearizable query, whichever the method is. The second function also waits. */
+/* Start a proposal or a query, whichever the method is. The second function also waits. */
 int client_request(struct lockstep_client *client, const struct method_request *request,
                    lockstep_result_callback *callback, void *context);
 int client_request_wait(struct lockstep_client *client, const struct method_request *request,

@@ -1383,8 +1383,11 @@ int client_request(struct lockstep_client *client, const struct method_request *
                    lockstep_result_callback *callback, void *context)
 {
     const struct slice bytes = request->bytes;
-    const struct lockstep_query query = {
-        .query = bytes.data, .query_bytes = bytes.size, .kind = request->kind, .deadline_ms = request->deadline_ms};
+    const struct lockstep_query query = {.query = bytes.data,
+                                         .query_bytes = bytes.size,
+                                         .kind = request->kind,
+                                         .consistency = request->is_local ? LOCKSTEP_LOCAL : LOCKSTEP_LINEARIZABLE,
+                                         .deadline_ms = request->deadline_ms};
     const struct lockstep_proposal proposal = {.command = bytes.data,
                                                .command_bytes = bytes.size,
                                                .kind = request->kind,

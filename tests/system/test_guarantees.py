@@ -269,6 +269,8 @@ class Managed(MachineCase):
         with self.assertRaisesRegex(grpc.RpcError, "explain states_disagree"):
             cluster.leader().write(b"enter 1")
         self.assertEqual([host_of(node) for node in cluster.nodes], [node.name for node in cluster.nodes])
+        for node in cluster.nodes:
+            self.assertIn(node.name, self.lockstep("state", "list", "--local", to=node.client_endpoint))
 
         name = self.json("machine", "versions")["cluster"]
         self.lockstep("machine", "upgrade", self.plugin(2), "--confirm", name)
