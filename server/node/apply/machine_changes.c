@@ -231,7 +231,7 @@ static void machine_changes_status(const struct apply *apply, struct node_status
     bool is_current = apply->now_ns - d->skipped_ns < BAD_RELEASE_SHOWN_NS || node_machine_fails(apply);
     if (!can_roll_back || !is_current) return;
 
-    struct problem_text text = problem_fact("%s %s is a bad release: it has failed at %u commands in a row",
+    struct problem_text text = problem_fact("%s %s is a bad release: it has failed at %u commands",
                                             apply->options.plugin->name, record->active.text, d->skips_in_a_row);
     problem_advise(&text, "roll back to version %s on the host of this node", record->previous.text);
     problem_suggest(&text, "lockstep machine upgrade %.12s --to %s", version_hex(&record->previous.id).text,

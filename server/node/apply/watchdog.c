@@ -57,7 +57,9 @@ void node_watchdog_step(struct apply *apply)
     } else {
         w->why = problem_fact("machine %s does not return from %s%s", name, machine_call_text(call->kind), command);
         problem_advise(
-            &w->why, "this node still replicates and votes, and restarts the state machine after runner.call_timeout");
+            &w->why, "this node still replicates and votes, and restarts the state machine after runner.call_timeout. "
+                     "If this is an infinite loop, roll back or deploy a fix now");
+        problem_suggest(&w->why, "lockstep explain machine_stalled");
     }
     node_log(apply, NODE_LOG_WARN, "%s", w->why.line);
 }

@@ -218,9 +218,11 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "Leadership moves to a member that has applied more. After runner.call_timeout (30 s), the "
                          "node kills the state machine's process and restarts it. A command gets more time while it "
                          "reads from the disk or changes keys, up to the size of the state.",
-            .to_do = "Look for an infinite loop in the state machine, and upgrade to a fixed version. If the call is "
-                     "meant to take that long, raise "
-                     "runner.call_timeout.",
+            .to_do =
+                "Do not wait, because a retry or a similar call hangs again. Run `lockstep machine upgrade` with a "
+                "fixed version, or with the previous one's SHA-256 from `lockstep machine versions`. After the "
+                "first timeout, `lockstep machine calls` shows the line of the loop. If the call is meant to "
+                "take that long, raise runner.call_timeout.",
         },
     [PROBLEM_MACHINE_HALTED] =
         {
@@ -287,7 +289,7 @@ const struct problem_kind problem_kinds[] = {
             .code = "bad_release",
             .level = LEVEL_WARN,
             .cell = "bad release",
-            .sentence = "NODE has skipped several commands in a row since the last upgrade.",
+            .sentence = "NODE has skipped several commands since the last upgrade.",
             .advice = "Roll back to the previous version of the state machine.",
             .meaning = "The active version has failed at three or more commands, less than ten minutes apart.",
             .by_itself = "The leader skips each of these commands, and all clients wait meanwhile.",
@@ -341,9 +343,10 @@ const struct problem_kind problem_kinds[] = {
             .to_do =
                 "Start the missing voters, so that a majority can form. If none does, first deploy a deterministic "
                 "version with `lockstep machine upgrade`. If the states still differ, compare them with `lockstep "
-                "query --consistency local`, and choose the member to keep. Run `lockstep member snapshot NAME` "
-                "and `lockstep leader transfer NAME`. Then restart each other member with an empty directory and "
-                "run `lockstep member replace`, one at a time. The replies of those members may have been wrong.",
+                "state list --local` or `lockstep query --local`, and choose the member to keep. Run `lockstep member "
+                "snapshot NAME` and, unless it leads, `lockstep leader transfer NAME`. Then restart each other member "
+                "with an empty directory and run `lockstep member replace`, one at a time. The replies of those "
+                "members may have been wrong.",
         },
     [PROBLEM_REPLIES_DISAGREE] =
         {
@@ -630,13 +633,15 @@ const struct problem_kind problem_kinds[] = {
             .command = "lockstep machine calls",
             .meaning =
                 "At least five calls have ended in an exception, a crash or a hang, each within a minute of the "
-                "previous one. Rejections do not count. For queries, the problem names the node that has run them.",
+                "previous one. Rejections do not count. For queries, the problem names the node that has run them. The "
+                "rehearsal of a command counts as a query.",
             .by_itself = "A call that faults is undone, and its client gets an error. The problem ends after a minute "
                          "without a fault, or when another version takes over.",
             .to_do =
                 "`lockstep machine calls` and the dashboard list the faults with their source lines and log "
                 "positions. Reproduce one with the `lockstep machine replay` command next to it, and deploy a fix with "
-                "`lockstep machine upgrade`.",
+                "`lockstep machine upgrade`. To roll back, give it the previous version's SHA-256 from `lockstep "
+                "machine versions`.",
         },
     [PROBLEM_CALLS_REJECTED] =
         {

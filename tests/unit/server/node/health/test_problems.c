@@ -798,6 +798,7 @@ static const struct {
     {PROBLEM_APPLY_LAG_HIGH, leader_far_ahead, LEVEL_WARN, 1, "is 2 s behind: it lacks log entries that the leader"},
     {PROBLEM_SNAPSHOT_INSTALL_FAILED, cannot_restore, LEVEL_WARN, 0, "nF cannot take the leader's snapshot"},
     {PROBLEM_MACHINE_STALLED, machine_loops, LEVEL_WARN, 1, "does not return from apply() at command 2.|nF still"},
+    {PROBLEM_MACHINE_STALLED, machine_loops, LEVEL_WARN, 1, "deploy a fix now.|lockstep explain machine_stalled"},
     {PROBLEM_MACHINE_HALTED, command_crashes, LEVEL_BAD, 0, "|lockstep machine skip 2"},
     {PROBLEM_MACHINE_HALTED, version_crashes, LEVEL_BAD, 0, "or upgrade to a fixed state machine"},
     {PROBLEM_MACHINE_HALTED, version_cannot_start, LEVEL_BAD, 0, "a fixed build and --substitute-for "},
