@@ -49,9 +49,11 @@ class Clients:
             call.ended, self.answered[node] = time.monotonic(), call.began
             self.revision = max(self.revision, call.response.header.revision)
         except grpc.RpcError as error:
-            expected = [grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED]
-            assert error.code() in expected or ("revision" in request and "compacted" in error.details()), (call, error)
             call.not_appended = api.fate(error) == api.NOT_APPENDED
+            expected = [grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED]
+            if call.not_appended:  # admission control rejects a call that cannot be served in time
+                expected.append(grpc.StatusCode.RESOURCE_EXHAUSTED)
+            assert error.code() in expected or ("revision" in request and "compacted" in error.details()), (call, error)
         if method != "KV/Compact":
             self.calls.append(call)
         return call.response
