@@ -21,7 +21,8 @@
 using google::protobuf::Descriptor;
 using google::protobuf::FieldDescriptor;
 
-namespace {
+namespace
+{
 
 /* Messages nest up to 100 levels deep, and each level may take a list and an object. */
 constexpr unsigned DEPTH_MAX = 256;
@@ -224,7 +225,7 @@ void check_key(const FieldDescriptor *map, std::string_view key)
 /* What a value is for. Without a field and a type, the value is free-form. */
 struct check_target {
     const FieldDescriptor *field = nullptr;
-    const Descriptor *type = nullptr;     /* if the value is a message */
+    const Descriptor *type = nullptr;    /* if the value is a message */
     const FieldDescriptor *of = nullptr; /* the list or the map, if the value is one of its items */
 };
 
@@ -259,7 +260,8 @@ void check_object(json_cursor &cursor, const check_target &target, unsigned dept
     if (is_any) type = check_find_packed_type(cursor, type, depth);
 
     /* In an Any, a type with a JSON form of its own is in the member `value`. */
-    const bool is_wrapped = is_any && type != nullptr && type->well_known_type() != Descriptor::WELLKNOWNTYPE_UNSPECIFIED;
+    const bool is_wrapped =
+        is_any && type != nullptr && type->well_known_type() != Descriptor::WELLKNOWNTYPE_UNSPECIFIED;
 
     std::unordered_set<std::string> names;
     do {
@@ -286,7 +288,8 @@ void check_object(json_cursor &cursor, const check_target &target, unsigned dept
 /* Read what follows an opening bracket. */
 void check_list(json_cursor &cursor, const check_target &target, unsigned depth)
 {
-    if (target.of != nullptr && !check_is_free_form(target.type)) check_fail(target.of->name(), "cannot contain a list");
+    if (target.of != nullptr && !check_is_free_form(target.type))
+        check_fail(target.of->name(), "cannot contain a list");
     if (cursor_take_token(cursor, "]")) return;
 
     const bool is_repeated = target.of == nullptr && target.field != nullptr && target.field->is_repeated();
@@ -309,7 +312,8 @@ void check_value(json_cursor &cursor, check_target target, unsigned depth)
     } else if (cursor_take_token(cursor, "\"")) {
         cursor_read_string(cursor, nullptr);
     } else if (cursor_take_token(cursor, "null")) {
-        if (target.of != nullptr && !check_takes_null(target.field)) check_fail(target.of->name(), "cannot contain null");
+        if (target.of != nullptr && !check_takes_null(target.field))
+            check_fail(target.of->name(), "cannot contain null");
     } else if (cursor_sees(cursor, "-0123456789")) {
         /* A number for a message is for a wrapper, such as google.protobuf.Int64Value. */
         check_number(cursor, target.type != nullptr ? target.type->FindFieldByName("value") : target.field);

@@ -68,10 +68,9 @@ void EmitTrade(lockstep_replies *replies, const Order &taker, const Fill &fill)
 {
     constexpr std::string_view kName = "trade";
 
-    const std::string text = "taker=" + std::to_string(taker.id) +
-                             " maker=" + std::to_string(fill.maker_id) +
-                             " price=" + std::to_string(fill.price) +
-                             " quantity=" + std::to_string(fill.quantity);
+    const std::string text =
+        "taker=" + std::to_string(taker.id) + " maker=" + std::to_string(fill.maker_id) +
+        " price=" + std::to_string(fill.price) + " quantity=" + std::to_string(fill.quantity);
     replies->event(replies, kName.data(), kName.size(), text.data(), text.size());
 }
 

@@ -17,8 +17,8 @@
 #ifndef RECORDS
 #define RECORDS 2000
 #endif
-#ifndef VERSION
-#define VERSION "1"
+#ifndef VERSION_TEXT
+#define VERSION_TEXT "1"
 #endif
 #ifndef HASH_SALT
 #define HASH_SALT 0
@@ -146,7 +146,7 @@ const struct lockstep_machine lockstep_machine = {
     .size = sizeof(struct lockstep_machine),
     .abi = LOCKSTEP_MACHINE_ABI,
     .name = "records",
-    .version = VERSION,
+    .version = VERSION_TEXT,
     .open = records_open,
     .close = records_close,
     .apply = records_apply,

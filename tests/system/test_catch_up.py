@@ -19,7 +19,7 @@ SWEEP = 50_000  # events; more than the history of these tests and a topic's cop
 
 class CatchUp(ReplayCase):
     def version(self, number):
-        return self.build(f"trades-{number}", SOURCE, f'--flags=-DVERSION="{number}"')
+        return self.build(f"trades-{number}", SOURCE, f'--flags=-DVERSION_TEXT="{number}"')
 
     def begin(self):
         """The watcher gets a copy of the backup, so that the test decides when that grows."""

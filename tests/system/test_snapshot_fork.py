@@ -17,7 +17,7 @@ RECORDS = settings.SOURCE / "tests/system/records.c"
 
 class Forks(MachineCase):
     def plugin(self, version):
-        return build(RECORDS, f"{self.directory}/records-{version}.so", f'-DVERSION="{version}"')
+        return build(RECORDS, f"{self.directory}/records-{version}.so", f'-DVERSION_TEXT="{version}"')
 
     def start(self, **runner):
         self.nodes = self.cluster(nodes=1, machine=str(self.plugin(1)), sections={"runner": runner})

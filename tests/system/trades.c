@@ -8,8 +8,8 @@
 
 #include "lockstep/machine.h"
 
-#ifndef VERSION
-#define VERSION "1"
+#ifndef VERSION_TEXT
+#define VERSION_TEXT "1"
 #endif
 
 enum { TRADE_BYTES = 64 };
@@ -39,7 +39,7 @@ static int trades_apply(void *machine, struct lockstep_batch *batch, struct lock
             replies->event(replies, "trade", strlen("trade"), text, TRADE_BYTES);
         }
         replies->answer(replies, LOCKSTEP_OK, 0, "", 0);
-        replies->event(replies, "trades", strlen("trades"), VERSION, strlen(VERSION));
+        replies->event(replies, "trades", strlen("trades"), VERSION_TEXT, strlen(VERSION_TEXT));
     }
     return 0;
 }
@@ -69,7 +69,7 @@ const struct lockstep_machine lockstep_machine = {
     .size = sizeof(struct lockstep_machine),
     .abi = LOCKSTEP_MACHINE_ABI,
     .name = "trades",
-    .version = VERSION,
+    .version = VERSION_TEXT,
     .open = trades_open,
     .close = free,
     .apply = trades_apply,

@@ -47,8 +47,9 @@ export class Client {
   propose(command: string | Uint8Array, options?: CommandOptions): Promise<Applied>;
 
   /**
-   * Call a unary method of the state machine's own service, such as `bank.v1.Bank/Deposit`. The request and the result's
-   * `reply` are encoded protobuf messages, and its `index` is 0. A command is applied once. Throws as `ask()` does.
+   * Call a unary method of the state machine's own service, such as `bank.v1.Bank/Deposit`. The request and the
+   * result's `reply` are encoded protobuf messages, and its `index` is 0. A command is applied once. Throws as `ask()`
+   * does.
    */
   call(method: string, request: Uint8Array, options?: CommandOptions): Promise<Applied>;
 

@@ -12,6 +12,8 @@
 #include <string>
 #include <typeinfo>
 
+#include "lockstep/state.h"
+
 namespace lockstep
 {
 
@@ -40,7 +42,8 @@ inline int catch_exceptions(lockstep_state *state, int (*function)(void *argumen
 {
     const lockstep_host *host = state->host;
     try {
-        return LOCKSTEP_HAS(host, run_traced) ? host->run_traced(host->context, function, argument) : function(argument);
+        return LOCKSTEP_HAS(host, run_traced) ? host->run_traced(host->context, function, argument)
+                                              : function(argument);
     } catch (const Error &error) {
         if (error.code == LOCKSTEP_FAULTED) return lockstep_fault(state, lockstep_text(error.what()));
         return lockstep_reject(state, error.code, error.what());

@@ -5,6 +5,7 @@
 #include "notes.pb.h"
 
 using lockstep::Index, lockstep::Key, lockstep::State, lockstep::Table;
+using notes::v1::Note;
 
 constexpr Index<Note> kByRank("rank", [](const Note &note) { return Key(note.kind(), note.rank()); });
 
