@@ -27,7 +27,7 @@ class ThrowingCase(LanguageCase):
     def setUpClass(cls):
         super().setUpClass()
         shutil.copy(SOURCE, cls.folder)
-        cls.shell("""lockstep machine build throwing.cpp --flags='-O0 -DVERSION_TEXT="1"'""")
+        cls.shell("lockstep machine build throwing.cpp --flags=-O0")
 
 
 class Exceptions(ThrowingCase):

@@ -54,5 +54,5 @@ static int convert(lockstep_state *, const char *)
     return 0;
 }
 
-LOCKSTEP_MANAGED("throwing", VERSION_TEXT, .apply = apply, .query = query, .on_timer = on_timer, .on_answer = on_answer,
+LOCKSTEP_MANAGED("throwing", "1", .apply = apply, .query = query, .on_timer = on_timer, .on_answer = on_answer,
                  .convert = convert);
