@@ -24,6 +24,7 @@
 
 #include "base/clock.h"
 #include "statemachine/runner/crash.h"
+#include "statemachine/runner/spool.h"
 
 enum {
     UNMEASURED_NS = 1000000, /* most queries end within this time, and so cause no system call */
@@ -232,12 +233,16 @@ static bool process_line_is_shared_memory(const char *line)
 }
 
 /* A fork lacks the plugin's other threads, for which a command might wait. And what it writes into the plugin's shared
- * mappings would change the real state. */
+ * mappings would change the real state. The runner's own are those of channels and spools, which no fork inherits. */
 static bool reader_process_is_isolated(void *context, unsigned channel_count)
 {
     (void)context;
-    return process_file_count_lines("/proc/self/status", process_line_shows_own_threads) == 1 &&
-           process_file_count_lines("/proc/self/maps", process_line_is_shared_memory) == channel_count;
+    const long own_count = channel_count + spools_hold();
+    const long shared_count = process_file_count_lines("/proc/self/maps", process_line_is_shared_memory);
+    spools_release();
+
+    if (shared_count != own_count) return false;
+    return process_file_count_lines("/proc/self/status", process_line_shows_own_threads) == 1;
 }
 
 uint64_t reader_processes_poll_ns(const struct reader_processes *readers)

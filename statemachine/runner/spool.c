@@ -2,6 +2,7 @@
 /* spool.c - see spool.h. */
 #include "statemachine/runner/spool.h"
 
+#include <pthread.h>
 #include <string.h>
 #include <sys/mman.h>
 
@@ -11,11 +12,29 @@ struct spool_chunk {
     uint8_t bytes[SPOOL_CHUNK_BYTES];
 };
 
+/* The chunks of all spools in this process. The lock makes a mapping and its count change together. */
+static pthread_mutex_t chunks_lock = PTHREAD_MUTEX_INITIALIZER;
+static unsigned chunk_count;
+
+unsigned spools_hold(void)
+{
+    pthread_mutex_lock(&chunks_lock);
+    return chunk_count;
+}
+
+void spools_release(void)
+{
+    pthread_mutex_unlock(&chunks_lock);
+}
+
 /* RLIMIT_DATA does not count shared memory, so a spool takes nothing from the memory that the state machine may
  * allocate. */
 static bool spool_grow(struct spool *spool)
 {
+    pthread_mutex_lock(&chunks_lock);
     struct spool_chunk *chunk = mmap(NULL, sizeof *chunk, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    chunk_count += chunk != MAP_FAILED;
+    pthread_mutex_unlock(&chunks_lock);
     if (chunk == MAP_FAILED) return false;
 
     /* A reader must neither write into a snapshot, nor keep its memory (H9). */
@@ -53,7 +72,9 @@ void spool_drain(struct spool *spool, struct lockstep_writer *to)
         if (to != NULL) (void)to->write(to, chunk->bytes, chunk->count);
 
         spool->first = chunk->next;
-        (void)munmap(chunk, sizeof *chunk);
+        pthread_mutex_lock(&chunks_lock);
+        chunk_count -= munmap(chunk, sizeof *chunk) == 0;
+        pthread_mutex_unlock(&chunks_lock);
     }
     spool->last = NULL;
 }

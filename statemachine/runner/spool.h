@@ -21,4 +21,9 @@ bool spool_add(struct spool *spool, const void *bytes, size_t count);
 /* Give all bytes to a writer that cannot fail, and leave the spool empty. to = NULL drops the bytes. */
 void spool_drain(struct spool *spool, struct lockstep_writer *to);
 
+/* The number of shared mappings that this process has for spools. It stays true until spools_release(), for which
+ * other threads wait. */
+unsigned spools_hold(void);
+void spools_release(void);
+
 #endif

@@ -754,6 +754,20 @@ static void *wait_at_barrier(void *barrier)
     return NULL;
 }
 
+TEST(a_spooled_snapshot_neither_ends_isolation_nor_hides_shared_memory) /* H16 */
+{
+    unsigned mapping_count = 0;
+    while (!ops.is_isolated(ops.context, mapping_count)) ck_assert_uint_lt(mapping_count++, 16);
+
+    struct spool spool = {0};
+    ck_assert(spool_add(&spool, "state", strlen("state")));
+    ck_assert(ops.is_isolated(ops.context, mapping_count));
+    ck_assert(!ops.is_isolated(ops.context, mapping_count - 1));
+
+    spool_drain(&spool, NULL);
+    ck_assert(ops.is_isolated(ops.context, mapping_count));
+}
+
 TEST(a_process_with_further_threads_is_not_isolated) /* H16 */
 {
     unsigned mapping_count = 0;
