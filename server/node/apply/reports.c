@@ -508,6 +508,16 @@ static void report_log(struct apply *apply, const char *name, const struct runne
     text_append(evidence, DIVERGENCE_TEXT_BYTES, "%s\n", line);
 }
 
+/* Whether a differing member before this one has the same name, as a member and its replacement do. */
+static bool reports_name_repeats(const struct apply *apply, unsigned number)
+{
+    for (unsigned earlier = 0; earlier < number; earlier++)
+        if ((apply->reports->differing & (1u << earlier)) != 0 &&
+            strcmp(apply->options.members[earlier].name, apply->options.members[number].name) == 0)
+            return true;
+    return false;
+}
+
 /* Logs a divergence with its evidence, and chooses the member to ask first for a state transfer. */
 static void reports_alarm(struct apply *apply, struct difference *ret)
 {
@@ -532,7 +542,8 @@ static void reports_alarm(struct apply *apply, struct difference *ret)
         /* Make node_member_past() begin with a member of the majority, by naming the peer number before it. A member
          * without a state hash looks healthy, but may have the same wrong state as this node. */
         if (peer->majority == MAJORITY_ELSEWHERE) r->named = number + RAFT_MEMBERS_MAX - 1;
-        text_append(ret->names, sizeof ret->names, "%s%s", ret->names[0] != 0 ? ", " : "", name);
+        if (!reports_name_repeats(apply, number))
+            text_append(ret->names, sizeof ret->names, "%s%s", ret->names[0] != 0 ? ", " : "", name);
     }
 
     /* After a diverged replay, prefer the leader: clients have received its answers. */

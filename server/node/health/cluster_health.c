@@ -570,16 +570,22 @@ static void headline_working(const struct health *health, struct overview *o)
                     o->voters == 2 ? "voter" : "more node");
 }
 
-static void headline_refusing(const struct presence *presence, struct overview *o)
+static void headline_refusing(const struct health *health, const struct presence *presence, struct overview *o)
 {
     const struct overview_node *leader = &o->nodes[o->leader];
+    const char *reason = leader->state;
+
+    /* A dispute rejects calls at once, but is listed only when it has lasted. */
+    if (leader->level <= LEVEL_INFO && health->rejects_calls) reason = problem_kinds[PROBLEM_STATES_DISAGREE].cell;
+
     headline_set(o, LEVEL_BAD, "Commands are rejected", leader->listed.name);
     if (presence_spare(*presence) < 0 && presence->voters > 1)
         text_append(o->sentence, sizeof o->sentence,
                     " leads, but %u of %u voters can store commands, and %u are needed.", presence->here,
                     presence->voters, presence->voters / 2 + 1);
     else
-        text_append(o->sentence, sizeof o->sentence, " leads, but cannot serve commands: %s.", leader->state);
+        text_append(o->sentence, sizeof o->sentence, " leads, but cannot serve commands%s%s.",
+                    reason[0] != 0 ? ": " : "", reason);
 }
 
 void node_cluster_health_describe(const struct health *health, const struct presence *presence, struct overview *o)
@@ -597,7 +603,7 @@ void node_cluster_health_describe(const struct health *health, const struct pres
     else if (o->leader == OVERVIEW_NOBODY)
         headline_set(o, LEVEL_WARN, "Electing a leader", "Commands resume when a leader is elected.");
     else if (o->nodes[o->leader].is_heard && cluster_health_state(health, node_cluster_leader(health))->refuses)
-        headline_refusing(presence, o);
+        headline_refusing(health, presence, o);
     else
         headline_working(health, o);
 

@@ -3,6 +3,7 @@
 #include "tests/unit/server/node/requests/backups.h"
 
 #include "tests/unit/server/node/disputes.h"
+#include "tests/unit/server/node/overviews.h"
 
 TEST_FIXTURE(set_up, tear_down);
 
@@ -54,6 +55,36 @@ TEST_LOOP(only_local_queries_and_stale_backups_are_served_when_all_replicas_diff
     }
     ck_assert_int_eq(create("f/new", false), LOCKSTEP_EUNAVAILABLE);
     expect_ok(create("f/stale", true));
+}
+
+TEST(the_headline_gives_the_reason_before_the_problem_is_listed)
+{
+    begin_managed(3);
+    make_all_differ();
+    run_until(strcmp(view(leader)->headline, "Commands are rejected") == 0, 4 * SECOND);
+
+    ck_assert(shown(leader, PROBLEM_STATES_DISAGREE) == NULL);
+    expect_words(view(leader)->sentence, "cannot serve commands: states disagree.");
+}
+
+TEST(a_member_and_its_replacement_are_named_once)
+{
+    begin_managed(3);
+    begin_dispute();
+    choose_state_of(1);
+    cluster_kill(cluster, 0);
+    cluster_wipe(cluster, 0);
+    start_node(0);
+
+    /* Over a slow network, n3 compares itself with the new n1 before the old one is removed. */
+    sim_net_faults_set(cluster_net(cluster),
+                       &(struct sim_net_faults){.delay_ns_min = 40 * CLUSTER_MS, .delay_ns_max = 40 * CLUSTER_MS});
+    (void)cluster_change_kind(cluster, 1, NODE_CHANGE_REPLACE, 0, 20 * SECOND);
+    for (unsigned ms = 0; ms < 5000; ms++) {
+        cluster_run(cluster, CLUSTER_MS);
+        ck_assert_msg(strstr(warnings_of(2), "n1, n2, n1") == NULL, "%s", warnings_of(2));
+    }
+    expect_words(warnings_of(2), "no majority agrees");
 }
 
 /* _i: 0 = the state machine is plain; 1 = the cluster has the previous format level */
