@@ -193,9 +193,13 @@ static int filter_allow_readers(scmp_filter_ctx filter)
     const struct scmp_arg_cmp dying[] = {{0, SCMP_CMP_MASKED_EQ, INT_BITS, PR_SET_PDEATHSIG},
                                          {1, SCMP_CMP_EQ, SIGKILL, 0}};
 
+    /* A filter cannot know a reader's pid, so a reader cannot signal itself. Its abort() raises SIGSYS instead. */
+    const struct scmp_arg_cmp aborting[] = {{0, SCMP_CMP_NE, (uint64_t)getpid(), 0}, {2, SCMP_CMP_EQ, SIGABRT, 0}};
+
     int error = filter_add(filter, &forking);
     if (error == 0) error = filter_add(filter, &waiting);
     if (error == 0) error = -seccomp_rule_add_array(filter, SCMP_ACT_ALLOW, SCMP_SYS(prctl), COUNT(dying), dying);
+    if (error == 0) error = -seccomp_rule_add_array(filter, SCMP_ACT_TRAP, SCMP_SYS(tgkill), COUNT(aborting), aborting);
     return error;
 }
 

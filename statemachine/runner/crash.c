@@ -111,6 +111,14 @@ static void crash_on_crash(int number, siginfo_t *about, void *context)
     (void)raise(number);
 }
 
+/* Handle the SIGSYS that abort() causes in a confined fork. The signal is blocked here, so the second one is fatal. */
+static void crash_on_confined_abort(int number)
+{
+    (void)number;
+    crash_record_cause();
+    (void)raise(SIGABRT);
+}
+
 /* Handle CRASH_SIGNAL_HANG, which the node sends to find out where a call is stuck. hung_call is stored last,
  * because it tells the node that the backtrace is complete. */
 static void crash_on_hang(int number)
@@ -161,6 +169,9 @@ void crash_watch_reader(struct channel_board *board)
                                        .sa_flags = (int)(SA_ONSTACK | SA_RESTART | SA_RESETHAND | SA_NODEFER)};
     watched.board = board;
     (void)sigaction(SIGALRM, &on_alarm, NULL);
+
+    const struct sigaction on_abort = {.sa_handler = crash_on_confined_abort, .sa_flags = SA_ONSTACK};
+    if (watched.plugin != NULL) (void)sigaction(SIGSYS, &on_abort, NULL);
 
     /* The plugin may have blocked the signal. */
     sigset_t alarm_signal;

@@ -190,6 +190,8 @@ static bool reader_process_has_ended(void *context, int reader, struct machine_f
         *ret_fault = (struct machine_fault){CALL_QUERY, CAUSE_EXIT, WEXITSTATUS(status)};
     else if (WTERMSIG(status) == SIGALRM)
         *ret_fault = (struct machine_fault){CALL_QUERY, CAUSE_CALL_TIMEOUT, 0};
+    else if (WTERMSIG(status) == SIGSYS) /* abort() under confinement */
+        *ret_fault = (struct machine_fault){CALL_QUERY, CAUSE_SIGNAL, SIGABRT};
     else
         *ret_fault = (struct machine_fault){CALL_QUERY, CAUSE_SIGNAL, WTERMSIG(status)};
     return true;

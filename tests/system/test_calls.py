@@ -80,7 +80,8 @@ class Rehearsals(CallsCase):
 
         # The operator must still see the crashes that no longer reach the log, on any node.
         command = [settings.PROGRAM, "machine", "calls", "--to", self.leader.client_endpoint]
-        until(lambda: "in a rehearsal" in process.run(command)[1], 60, "the leader lists the rehearsal")
+        reason = "signal 6 (Aborted) in a rehearsal"
+        until(lambda: reason in process.run(command)[1], 60, "the leader lists the rehearsal")
 
 
 class Calls(CallsCase):
