@@ -65,7 +65,7 @@ struct grpc_call {
     bool is_interleaved; /* frames are interleaved with those of other calls */
 
     /* Findings from the request's headers, evaluated by request_complete(). */
-    bool is_post, is_grpc, timeout_bad, path_long, has_key, has_traceparent, has_bad_header;
+    bool is_post, is_grpc, timeout_bad, path_long, has_key, has_bad_header;
     bool delivered; /* the owner has received a message */
     uint8_t path_bytes, encoding_bytes, key_bytes;
     uint8_t seconds; /* how long the current message has been incomplete */
@@ -73,10 +73,10 @@ struct grpc_call {
     enum grpc_status status; /* from grpc_call_finish() */
     /* From grpc_call_finish(), while replies wait. NULL = none. */
     struct grpc_pairs *trailers;
+    char *traceparent; /* GRPC_TRACEPARENT_BYTES from the pool; NULL = none. Inline, it would double a call's block */
     char path[PATH_BYTES_MAX];
     char encoding[ENCODING_BYTES_MAX];
     char key[GRPC_KEY_BYTES_MAX];
-    char traceparent[GRPC_TRACEPARENT_BYTES];
 };
 
 /* The frame that is being received. The client's preface counts as a payload, and so does a run of frames that
@@ -307,8 +307,11 @@ static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame
         return 0;
     case 11:
         if (!slice_equals(name, slice_of("traceparent"))) break;
-        call->has_traceparent = value_count >= sizeof call->traceparent;
-        if (call->has_traceparent) memcpy(call->traceparent, value.data, sizeof call->traceparent);
+        if (value_count < GRPC_TRACEPARENT_BYTES || call->traceparent != NULL) return 0;
+
+        /* The header only labels log lines, so a call can do without it. */
+        call->traceparent = pool_take(&conn->session.protocol, GRPC_TRACEPARENT_BYTES);
+        if (call->traceparent != NULL) memcpy(call->traceparent, value.data, GRPC_TRACEPARENT_BYTES);
         return 0;
     case 12:
         if (slice_equals(name, slice_of("content-type")))
@@ -359,7 +362,7 @@ static void request_complete(struct grpc_call *call)
     } else {
         struct grpc_request request = {.path = {call->path, call->path_bytes}, .timeout_ns = call->timeout_ns};
         if (call->has_key) request.idempotency_key = (struct slice){call->key, call->key_bytes};
-        if (call->has_traceparent) request.traceparent = (struct slice){call->traceparent, sizeof call->traceparent};
+        if (call->traceparent != NULL) request.traceparent = (struct slice){call->traceparent, GRPC_TRACEPARENT_BYTES};
         if (call->stream.metadata != NULL) {
             request.pairs = call->stream.metadata->pair;
             request.pair_count = call->stream.metadata->count;
@@ -469,6 +472,7 @@ static void server_call_free(struct grpc_call *call)
     if (call->answer == ANSWER_READY) TAILQ_REMOVE(&conn->ready, call, ready_link);
     LIST_REMOVE(call, link);
     pool_give(&conn->session.protocol, call->trailers);
+    pool_give(&conn->session.protocol, call->traceparent);
     grpc_stream_free(&conn->session, &call->stream);
 }
 
