@@ -544,7 +544,7 @@ class ExtendedSuites(EquippedHost):
             self.assertIn("waiting", second.stdout.readline())
             self.assertFalse((self.tree / "build/logs").exists())
 
-        self.assertIn("7 passed, 0 failed", second.communicate()[0])
+        self.assertIn("8 passed, 0 failed", second.communicate()[0])
 
     def test_the_lock_is_held_while_a_suite_runs(self):
         self.fake_tool("ninja", "! flock --nonblock lockstep-long-tests.lock env")
@@ -564,7 +564,8 @@ class ExtendedSuites(EquippedHost):
         self.fake_tool("id", "echo 1000")
         self.assertEqual(self.long("endurance", "packages", "platforms").count("this needs root"), 3)
         self.assertEqual(
-            re.findall(r"test_(\w+)\.py|new_debian", self.calls()), ["disaster", "endurance", "tarball", "architecture"]
+            re.findall(r"test_(\w+)\.py|new_debian", self.calls()),
+            ["disaster", "keys", "endurance", "installation", "tarball", "architecture"],
         )
 
     def test_the_parts_of_seeds_share_the_time_budget(self):
@@ -573,11 +574,11 @@ class ExtendedSuites(EquippedHost):
         (self.tree / "extensions/a/dev.sh").write_text("simulated_upgrades+=(seventh=path)\n")
 
         # The other parts take no time here, so the simulations get all of it.
-        for minutes, simulations in ((1, [1]), (4, [2, 1, 1]), (30, [10, 4, 4, 3, 3, 3, 3])):
+        for minutes, simulations in ((1, [1]), (4, [2, 1, 1]), (30, [10, 3, 3, 3, 3, 3, 3, 2])):
             output = self.long("seeds", "--minutes", str(minutes))
             self.assertEqual(self.numbers(r"--seconds (\d+)"), [9 * minutes, 18 * minutes])
             self.assertEqual(self.numbers(r"--minutes (\d+)"), simulations)
-            self.assertEqual(output.count("no time was left"), 7 - len(simulations))
+            self.assertEqual(output.count("no time was left"), 8 - len(simulations))
 
     def test_endurance_runs_the_tests_of_a_large_state_only_if_they_fit(self):
         self.assertIn("not finished: the tests of a large state", self.long("endurance", "--minutes", "20"))

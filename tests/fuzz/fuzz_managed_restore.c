@@ -2,7 +2,8 @@
 /* fuzz_managed_restore.c - restores the map of a managed machine, and then the machine. The first three bytes of the
  * input choose a fault, and each line KEY=VALUE after them is a pair of the map or of the system rows. The heads get the
  * right totals, so that the hash does not hide the other checks. A sound snapshot must be taken, and a snapshot that is
- * taken must be written again byte for byte. */
+ * taken must be written again byte for byte. A catalog of indexes is adopted first, so then that holds from the second
+ * restore on. */
 #include <stdlib.h>
 
 #include "base/assert.h"
@@ -53,6 +54,26 @@ static bool snapshot_make(struct input input, bool is_rows, struct buffer *to)
     return is_sound;
 }
 
+/* Replace the snapshot with that of the running machine, and restore the machine from it. */
+static void snapshot_renew(struct direct *machine, const struct lockstep_machine *table, struct buffer *snapshot)
+{
+    size_t count;
+    uint8_t *bytes = direct_snapshot(machine, &count);
+    buffer_clear(snapshot);
+    lk_assert(buffer_append(snapshot, bytes, count));
+    free(bytes);
+
+    direct_close(machine);
+    direct_open(machine, table);
+    lk_assert(direct_restore(machine, snapshot->memory, count, count) == 0);
+}
+
+static bool input_has_catalog(struct input input)
+{
+    const uint8_t line_start[] = {'\n', MANAGED_ROW_INDEX};
+    return input.left > 0 && (input.at[0] == MANAGED_ROW_INDEX || memmem(input.at, input.left, line_start, 2) != NULL);
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
     static struct direct machine;
@@ -82,6 +103,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     lk_assert(rc == 0 || lacks_memory || !has_sound_map || machine.reply[0] != 0); /* the operator gets a reason */
     tree_check(layers_only_tree(machine.map->layers, MANAGED_PAIRS));
     if (rc == 0) {
+        if (first >= 128 && input_has_catalog(input)) snapshot_renew(&machine, &table, &snapshot);
         uint8_t *again = direct_snapshot(&machine, &count);
         lk_assert(count == buffer_count(&snapshot));
         lk_assert(memcmp(again, snapshot.memory, count) == 0);

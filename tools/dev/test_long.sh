@@ -148,8 +148,8 @@ long_endurance() {
 
     end=$((SECONDS + 60 * ${minutes:-$full_minutes}))
     check_disaster
-    check_large_state
     LOCKSTEP_COMMANDS=10000000 check "10 million commands with keys" system_python tests/system/test_keys.py
+    check_large_state
     minutes_left=$(minutes_until "$end")
     LOCKSTEP_MINUTES=$minutes_left check "$minutes_left minutes of load with faults" \
         system_python tests/system/test_endurance.py

@@ -76,7 +76,7 @@ class Installed(unittest.TestCase):
         exported = {line.split()[2].split("@")[0] for line in listed.splitlines() if " T " in line}
         with open(self.header, encoding="utf-8") as header:
             declared = set(re.findall(r"^[a-z][^\n;(]*?\b(lockstep_\w+)\(", header.read(), re.MULTILINE))
-        declared -= {"lockstep_result_callback", "lockstep_status_callback"}  # types
+        declared -= {"lockstep_result_callback", "lockstep_status_callback", "lockstep_unary_callback"}  # types
         self.assertEqual(exported, declared)
 
 

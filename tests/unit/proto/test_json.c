@@ -38,5 +38,6 @@ TEST(messages_nest_and_any_text_becomes_a_valid_string)
     expect_json(&response.base,
                 "{\"format\":0,\"time_ms\":0,\"node\":\"\",\"health\":{\"level\":\"\",\"text\":\"\",\"sentence\":\"\"},"
                 "\"cluster\":null,\"problems\":[],\"notes\":[\"\\\"\\\\\\n\\u001b\xef\xbf\xbd\xc3\xa4\",\"a\"],"
-                "\"nodes\":[],\"events\":[],\"history\":null,\"clients\":[],\"application\":null,\"calls\":null}\n");
+                "\"nodes\":[],\"events\":[],\"history\":null,\"clients\":[],\"application\":null,\"calls\":null,"
+                "\"machine_metrics\":[]}\n");
 }
