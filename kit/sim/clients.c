@@ -580,7 +580,7 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
         return;
     }
     if ((tag & SIM_OVERLOAD) != 0) {
-        overload_answered(world, tag, outcome);
+        world->overload_answered(world, tag, outcome);
         return;
     }
     if ((tag & SIM_KEEPER) != 0) {

@@ -115,7 +115,7 @@ static void overload_ask(struct overload *overload, struct overload_call *call)
         pacer_wait(call->flow, &call->waiter, false);
 }
 
-void overload_answered(struct world *world, uint64_t tag, const struct reply *outcome)
+static void overload_answered(struct world *world, uint64_t tag, const struct reply *outcome)
 {
     struct overload *overload = world->overload;
     struct overload_call *call = &overload->calls[tag & ~SIM_OVERLOAD];
@@ -288,6 +288,7 @@ void overload_run(struct world *world)
     overload->world = world;
     overload->due_ns[OVERLOAD_POLITE] = world->now_ns;
     world->overload = overload;
+    world->overload_answered = overload_answered;
     plan->command_ns = plan->overload.command_ns;
     plan->fault_length_ns_max = SIM_S; /* until a stopped node starts again */
 

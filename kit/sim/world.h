@@ -443,7 +443,10 @@ struct world {
 
     struct keeper keeper;
     struct stubs stubs;
-    struct overload *overload; /* during that phase */
+
+    /* During the overload phase, which lies above the clients. */
+    struct overload *overload;
+    void (*overload_answered)(struct world *world, uint64_t tag, const struct reply *outcome);
     struct watcher watchers[SIM_WATCHERS_MAX];
     unsigned watcher_count;
     uint64_t watchers_due_ns;
@@ -862,7 +865,6 @@ void slow_run(struct world *world);
 
 /* Run the overload phase (L18 to L20). All members must be running, and the other clients must rest. */
 void overload_run(struct world *world);
-void overload_answered(struct world *world, uint64_t tag, const struct reply *outcome);
 
 /* sustained.c */
 /* Run the sustained phase (L16). All members must be running, and the clients must be working. */

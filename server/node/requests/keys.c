@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* keys.c - the node's part of idempotency keys: whether they are dated, the time that clients date them by, and their
- * alerts. The keys themselves are in statemachine/runner/keys.c. Thread: loop. Owns: nothing. */
+/* keys.c - the node's part of idempotency keys: the time that clients date them by, and their alerts.
+ * The keys themselves are in statemachine/runner/keys.c. Thread: loop. Owns: nothing. */
 #include <stdio.h>
 #include <sys/param.h>
 
@@ -13,18 +13,6 @@
 
 /* A client whose date is further off is told the time. A retry is late without any fault of its clock. */
 enum { KEYS_TOLERATED_AHEAD_MS = 1000, KEYS_TOLERATED_BEHIND_MS = 10000 };
-
-/* The leader's commands follow the latest configuration in the log. A follower can rely only on a committed one. */
-bool node_keys_are_dated(const struct requests *requests)
-{
-    const struct replication *replication = &requests->replication;
-    if (!node_is_operational(requests)) return false;
-
-    const struct storage_configuration *known = raft_is_leader(requests->raft)
-                                                    ? node_configuration_latest(replication)
-                                                    : node_configuration_committed_or_joined(replication);
-    return known->configuration.key_retention_s != 0;
-}
 
 uint64_t node_keys_retention_ns(const struct requests *requests)
 {

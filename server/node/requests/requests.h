@@ -111,9 +111,6 @@ void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id,
                          const struct reply *answer);
 
 /* --- keys.c: the node's part of idempotency keys. */
-/* Whether this node puts the dates of keys into its commands. If the leader does, it must reject the keys of a
- * follower that does not: a dated copy of such a key may have been evicted, and only the date would tell (E12). */
-bool node_keys_are_dated(const struct requests *requests);
 /* As node_key_retention_ns() and node_key_time_ms(). */
 uint64_t node_keys_retention_ns(const struct requests *requests);
 uint64_t node_keys_time_ms(const struct requests *requests, uint64_t date_ms, bool always);
