@@ -729,9 +729,11 @@ TEST(a_retry_survives_its_rehearsal_even_if_the_command_would_now_crash)
     rig_commit(&rig);
     rig_run(&rig);
 
-    ck_assert_int_eq(rehearse((struct query_record){.rehearsal = {key.session, key.seq}}, "first"), 0);
-    ck_assert_int_eq(rehearse((struct query_record){.rehearsal = {other.session, other.seq}}, "first"),
-                     LOCKSTEP_EMACHINE);
+    ck_assert_int_eq(rehearse((struct query_record){.rehearsal = {.session = key.session, .seq = key.seq}}, "first"),
+                     0);
+    ck_assert_int_eq(
+        rehearse((struct query_record){.rehearsal = {.session = other.session, .seq = other.seq}}, "first"),
+        LOCKSTEP_EMACHINE);
 }
 
 TEST(a_command_passes_where_no_fork_is_possible_or_a_fork_could_have_effects) /* H16 */
