@@ -104,7 +104,8 @@ def shared_variables(objects, symbols):
 
     for (_, name), kinds in definitions.items():
         is_in_function = "." in name
-        if len(kinds) > 1 and "b" in kinds.values() and not is_in_function:
+        is_from_header = name.startswith("_ZSt")  # of namespace std, which a unity build includes only once
+        if len(kinds) > 1 and "b" in kinds.values() and not is_in_function and not is_from_header:
             yield f"{' and '.join(sorted(kinds))} each define the static variable {name}; rename one"
 
 

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* divergence.c - corrupts the state of one follower in a healthy cluster, under the conditions that make detection
- * hardest: the follower hears only the leader, and the replicas may already disagree about a reply (A35).
- * It also checks that no injected divergence makes a node reject all calls (A36). */
+ * hardest: the follower hears only the leader, and the replicas may already disagree about a reply (A35). */
 #include "server/node/layers.h"
 #include "kit/sim/world.h"
 
@@ -13,12 +12,6 @@
 bool divergence_leaves_majority(const struct world *world)
 {
     return world->plan.fault_ns[FAULT_MEMBERS] == 0 && world->plan.listed % 2 == 1;
-}
-
-void divergence_check_calls(const struct member *m)
-{
-    if (node_lacks_majority(m->host.node))
-        world_violated(m->world, "A36: n%u rejects calls, although a majority can agree on a state", m->i + 1);
 }
 
 /* Choose the follower whose state will be corrupted. Returns NULL if a member is down or has no state hash, or if

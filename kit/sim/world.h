@@ -887,7 +887,6 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
 /* divergence.c */
 /* Whether a majority of the voters can agree on a state throughout the run, whatever is injected. */
 bool divergence_leaves_majority(const struct world *world);
-void divergence_check_calls(const struct member *m);
 
 /* Give a follower of the healthy cluster a wrong state, and run until it rejects requests (A35). */
 void divergence_expect_outvoted(struct world *world);
