@@ -8,12 +8,6 @@
  * shorter than the wait for a reset of the reply hash, which must not be needed. */
 #define OUTVOTED_NS (7 * SIM_S)
 
-/* All injected divergences lead to the same wrong state, and an odd number of voters cannot split evenly. */
-bool divergence_leaves_majority(const struct world *world)
-{
-    return world->plan.fault_ns[FAULT_MEMBERS] == 0 && world->plan.listed % 2 == 1;
-}
-
 /* Choose the follower whose state will be corrupted. Returns NULL if a member is down or has no state hash, or if
  * the remaining voters would not be a majority. */
 static struct member *divergence_choose(struct world *world)

@@ -79,7 +79,9 @@ void world_node_options(const struct member *m, struct node_options *options)
                              m->world->admin.has_new_build ? plan->next_format_level : plan->format_level}},
         .call_timeout_ns = plan->call_timeout_ns != 0 ? plan->call_timeout_ns : 30 * SIM_S,
         .stuck_after_ns = 300 * SIM_S,
-        .trusts_hash = divergence_leaves_majority(m->world),
+        /* A majority can agree on a state throughout such a run (A36): all injected divergences lead to the same wrong
+         * state, and an odd number of voters cannot split evenly. */
+        .trusts_hash = plan->fault_ns[FAULT_MEMBERS] == 0 && plan->listed % 2 == 1,
         .stops_on_fault = plan->stops_on_fault,
     };
     sim_host_configure(&m->host, plan->listed, options);

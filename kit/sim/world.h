@@ -885,8 +885,6 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
               struct run_result *ret);
 
 /* divergence.c */
-/* Whether a majority of the voters can agree on a state throughout the run, whatever is injected. */
-bool divergence_leaves_majority(const struct world *world);
 
 /* Give a follower of the healthy cluster a wrong state, and run until it rejects requests (A35). */
 void divergence_expect_outvoted(struct world *world);
