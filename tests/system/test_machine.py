@@ -242,7 +242,7 @@ class Crash(SharedFaulty):
             code=5,
             stdin=b"add\nnull again\nreturn\nnull in a stream\nadd\n",
         )
-        self.assertRegex(out, f"^ok\n.*same bytes.*\n.*skipped.*returned -1\n.*skipped.*{SEGV}.*\nok\n")
+        self.assertRegex(out, f"^ok\n.*in the last minute.*\n.*skipped.*returned -1\n.*skipped.*{SEGV}.*\nok\n")
 
     def test_a_query_that_crashes_the_machine_fails_alone(self):
         before = metric(self.leader, "machine_faults_total")
