@@ -20,8 +20,8 @@
 #ifndef VERSION_TEXT
 #define VERSION_TEXT "1"
 #endif
-#ifndef HASH_SALT
-#define HASH_SALT 0
+#ifndef REJECTS_STATE
+#define REJECTS_STATE 0 /* 1: restore() reads a whole snapshot, and then fails */
 #endif
 #ifdef SHARED
 #define SHARING MAP_SHARED
@@ -100,7 +100,7 @@ static int records_apply(void *machine, struct lockstep_batch *batch, struct loc
 static struct lockstep_hash records_hash(void *machine)
 {
     const struct records *records = machine;
-    return (struct lockstep_hash){records->sum + HASH_SALT, *records->commands};
+    return (struct lockstep_hash){records->sum, *records->commands};
 }
 
 static int records_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
@@ -139,7 +139,7 @@ static int records_restore(void *machine, struct lockstep_reader *reader)
         if (!records_read(reader, records->all[i], sizeof(struct record))) return -1;
         records->sum += records->all[i]->words[0] * records_mix(i + 1);
     }
-    return 0;
+    return REJECTS_STATE ? -1 : 0;
 }
 
 const struct lockstep_machine lockstep_machine = {
