@@ -104,6 +104,7 @@ static void pacer_count_time(const struct pacer *pacer, struct pacer_group *grou
     if (group->busy_ns > pacer->horizon_ns) {
         group->answers = group->answers * pacer->horizon_ns / group->busy_ns;
         group->cost_ns = group->cost_ns / (group->busy_ns / 1024) * (pacer->horizon_ns / 1024);
+        group->pending_ns = group->pending_ns / (group->busy_ns / 1024) * (pacer->horizon_ns / 1024);
         group->busy_ns = pacer->horizon_ns;
     }
 
@@ -112,6 +113,7 @@ static void pacer_count_time(const struct pacer *pacer, struct pacer_group *grou
     group->latest_answers = 0;
     group->latest_ns = now_ns - group->counted_ns;
     group->busy_ns += group->latest_ns;
+    group->pending_ns += group->latest_ns * group->pending;
     group->counted_ns = now_ns;
 }
 
@@ -164,6 +166,10 @@ bool pacer_is_in_time(const struct pacer *pacer, const struct pacer_waiter *wait
 
     /* An idle node tries any new command, or an old estimate could reject all commands forever. */
     if (node->pending == 0 && pacer->turn != waiter) return true;
+
+    /* The rate under a light load says nothing about a burst, whose commands share their commits. So it counts only once
+     * the average command takes a quarter of this one's time. */
+    if (node->answers * (left_ns / 4 / PACER_ANSWER) > node->pending_ns) return true;
 
     /* The command is answered after those that are pending. Half of the time is kept as a margin. */
     return pacer_extrapolate(node->answers, node->busy_ns, left_ns / 2) > node->pending;

@@ -37,9 +37,10 @@ struct pacer_group {
     uint32_t pending, window;
     uint64_t pending_bytes, bytes_max;
 
-    /* The recent past. These three fade together, so only their ratios have a meaning. */
+    /* The recent past. These four fade together, so only their ratios have a meaning. */
     uint64_t answers;    /* in fractions of an answer */
     uint64_t busy_ns;    /* time with a pending command */
+    uint64_t pending_ns; /* the same, summed over the pending commands */
     uint64_t cost_ns;    /* time for which the group's commands were the node's oldest */
     uint64_t counted_ns; /* when busy_ns was last brought up to date */
 

@@ -19,7 +19,8 @@ struct load {
     struct pacer_group client, flow;
     uint64_t cost_ns;
     uint64_t unsent, in_flight_max;
-    uint64_t answered;
+    uint64_t left_ns; /* the deadline of each command; 0 = none */
+    uint64_t answered, rejected;
 };
 
 static struct model {
@@ -56,6 +57,12 @@ static struct load *open_load(unsigned index, unsigned node, uint64_t cost_ns, u
 static void send_commands(struct load *load)
 {
     while (load->unsent > 0 && load->flow.pending < load->in_flight_max && load->waiter.group == NULL) {
+        if (load->left_ns != 0 && !pacer_is_in_time(load->pacer, &load->waiter, load->left_ns)) {
+            load->unsent--;
+            load->rejected++;
+            continue;
+        }
+
         if (!pacer_admits(load->pacer, &load->flow, &load->waiter)) {
             pacer_wait(&load->flow, &load->waiter, false);
             return;
@@ -173,4 +180,19 @@ TEST(command_is_too_late_only_behind_a_backlog)
     loader->unsent = 0;
     run_for(500);
     ck_assert(pacer_is_in_time(loader->pacer, &caller, MS));
+}
+
+TEST_LOOP(burst_with_short_deadlines_after_a_light_load_is_served, 0, 2)
+{
+    enum { DURING_THE_LOAD, AFTER_A_REST };
+    open_model(5 * MS);
+    struct load *load = open_load(0, 0, 10 * US, 100);
+    load->in_flight_max = 1;
+    load->left_ns = 50 * MS;
+    run_for(_i == DURING_THE_LOAD ? 500 : 5000);
+
+    load->unsent = load->in_flight_max = 60;
+    run_for(25);
+    ck_assert_uint_eq(load->rejected, 0);
+    ck_assert_uint_ge(load->answered, 60);
 }
