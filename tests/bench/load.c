@@ -1,16 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* load.c - one client for the machine kv and for etcd's API, so that both get the same keys and values at the same price.
  *
- *   bench_load kv|sql|etcd put|batch|get PORT,... [NAME=VALUE...]
+ *   bench_load kv|sql|shop|etcd put|batch|get PORT,... [NAME=VALUE...]
  *
  * `width` requests are in flight, and take turns among the keys and, in another order, the connections to 127.0.0.1.
  *   put, get  a unary call. The commands of kv have sessions, and reads are linearizable by default.
  *   batch     many puts: a message of ProposeStream for kv, and a transaction for etcd
  * For sql, put and get are those of kv, with the INSERT and the SELECT of sql_workload.h.
+ * For shop, a put is a PlaceOrder of examples/shop, and `keys` is the number of items. It has no session.
  * With `transfers`, a put of kv is a command of ledger.c instead, and `keys` is the number of accounts.
  * With LOCKSTEP_CA, LOCKSTEP_CERTIFICATE and LOCKSTEP_KEY in the environment, all connections use mutual TLS.
  * The program prints a line when it begins, and its figures as JSON when it has ended. SIGTERM ends it early.
- * A failed call ends the program with an error, unless the calls have a `deadline`. */
+ * A failed call ends the program with an error, unless the calls have a `deadline` or `may_fail`. */
 #include <arpa/inet.h>
 #include <endian.h>
 #include <errno.h>
@@ -29,6 +30,7 @@
 #include "lockstep/wire.h"
 #include "proto/grpc/client.h"
 #include "proto/tls/socket.h"
+#include "tests/bench/host_pauses.h"
 #include "tests/bench/ledger.h"
 #include "tests/bench/sql_workload.h"
 
@@ -36,6 +38,8 @@ enum { PORTS_MAX = 8, STREAMS_PER_CONNECTION = 100, EVENTS_MAX = 256, SECOND_NS 
 enum { PREFIX_BYTES_MAX = 32, KEY_DIGITS = 8, VALUE_BYTES_MAX = 1 << 20, IO_BYTES = 256 << 10 };
 enum { RANGE_KVS = 2, KV_CODE = 2, KV_APPLIED = 1, KV_EVENTS = 1 };
 enum mode { MODE_PUT, MODE_BATCH, MODE_GET, MODES };
+enum { IDEMPOTENCY_NONE, IDEMPOTENCY_DATED, IDEMPOTENCY_RANDOM };
+enum { SHOP_CUSTOMERS = 1000000, SHOP_RESTOCK_QUANTITY = 1000000000 };
 
 static const struct {
     const char *name, *kv_path, *etcd_path;
@@ -49,6 +53,7 @@ static const char *prefix = "small";
 static uint64_t key_count = 10000, value_bytes = 64, width = 1, batch = 1, connections_per_port = 1, stride = 1;
 static uint64_t requests_max = UINT64_MAX, duration_ms = 3600000, rate, victim, victim_signal;
 static uint64_t first_key, watchers, event_count, consistency, transfers, deadline_ms, work_us;
+static uint64_t idempotency, restocks, may_fail, watches_host, slow_ms;
 
 static const struct {
     const char *name;
@@ -72,7 +77,12 @@ static const struct {
     /* For overload. Calls have this deadline in ms and no session, and may fail. A latency begins when its request is
      * sent, and requests that are overdue at the end are not sent. */
     {"deadline", &deadline_ms},
-    {"work", &work_us}, /* a put or get of kv is a request of sleeper.c instead */
+    {"work", &work_us},            /* a put or get of kv is a request of sleeper.c instead */
+    {"idempotency", &idempotency}, /* 1 = dated keys, and 2 = random keys, instead of sessions */
+    {"restock", &restocks},        /* a put of shop is a Restock instead */
+    {"may_fail", &may_fail},       /* count failed calls, and continue */
+    {"host", &watches_host},       /* also report the latency of the calls that met no pause of the host */
+    {"slow", &slow_ms},            /* print the times of calls that take so many ms, to find them in a trace */
     /* A failover: send this process the signal, ignore failed calls, and end at the first success. */
     {"victim", &victim},
     {"signal", &victim_signal},
@@ -96,18 +106,18 @@ struct connection {
     uint8_t out[IO_BYTES];
 };
 
-static bool is_kv, is_sql, has_begun;
+static bool is_kv, is_sql, is_shop, has_begun;
 static const char *mode_path;
 static enum mode mode;
 static struct connection *connections, *listed; /* listed: the connections that may have bytes to write */
 static struct flight *flights, *idle;
 static uint64_t connection_count, calling_count; /* the watchers have the connections after calling_count */
-static uint64_t began_ns, started, finished, prepared, key_number;
+static uint64_t began_ns, started, finished, failed, prepared, key_number;
 static uint64_t good;            /* calls that succeeded in time, after the first deadline and before the end */
 static uint64_t last_failure_ns; /* when the latest call that failed was sent, since began_ns */
 static uint8_t *values;          /* random characters, twice as many as a value can have */
 static size_t key_bytes;
-static struct histogram latency;
+static struct histogram latency, undisturbed_latency;
 static struct tls_context *tls_context; /* NULL = plain text */
 static int epoll_fd;
 static volatile sig_atomic_t is_stopped;
@@ -175,6 +185,56 @@ static uint8_t *ledger_request_put(uint8_t *to, struct connection *connection)
     return session_put(to, connection);
 }
 
+/* A permutation of the numbers, so that the results look random and never repeat. Source: SplitMix64. */
+static uint64_t scattered(uint64_t number)
+{
+    number = (number ^ number >> 30) * UINT64_C(0xbf58476d1ce4e5b9);
+    number = (number ^ number >> 27) * UINT64_C(0x94d049bb133111eb);
+    return number ^ number >> 31;
+}
+
+static char *digits_put(char *to, uint64_t number, unsigned base, int count)
+{
+    for (int i = count - 1; i >= 0; i--, number /= base) to[i] = "0123456789abcdef"[number % base];
+    return to + count;
+}
+
+static uint8_t *shop_request_put(uint8_t *to)
+{
+    const uint64_t number = first_key + key_number++;
+    char id[16], customer[6], sku[4];
+    digits_put(id, scattered(number), 16, sizeof id);
+    digits_put(customer, scattered(~number) % SHOP_CUSTOMERS, 10, sizeof customer);
+    digits_put(sku, number % key_count, 10, sizeof sku);
+
+    if (restocks)
+        return lockstep_wire_put_uint(lockstep_wire_put_bytes(to, 1, sku, sizeof sku), 2, SHOP_RESTOCK_QUANTITY);
+
+    to = lockstep_wire_put_bytes(to, 1, id, sizeof id);
+    to = lockstep_wire_put_bytes(to, 2, customer, sizeof customer);
+    to = lockstep_wire_put_bytes(to, 3, sku, sizeof sku);
+    return lockstep_wire_put_uint(to, 4, 1);
+}
+
+/* The key of the next request, as the channel files generate it. It is valid until the next call. */
+static struct slice idempotency_key_next(void)
+{
+    static char key[64];
+    char *end = key;
+
+    if (idempotency == IDEMPOTENCY_DATED) {
+        struct timespec now;
+        clock_gettime(CLOCK_REALTIME, &now);
+        const uint64_t date_ms = (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
+        end = digits_put(stpcpy(end, "lockstep-"), date_ms, 10, 13);
+        *end++ = '-';
+    }
+
+    end = digits_put(end, scattered(began_ns + key_number), 16, 16);
+    end = digits_put(end, scattered(key_number), 16, 16);
+    return (struct slice){key, (size_t)(end - key)};
+}
+
 static uint8_t *kv_request_put(uint8_t *to, struct connection *connection)
 {
     if (work_us > 0) {
@@ -182,6 +242,7 @@ static uint8_t *kv_request_put(uint8_t *to, struct connection *connection)
         return lockstep_wire_put_bytes(to, 1, digits, (size_t)snprintf(digits, sizeof digits, "%" PRIu64, work_us));
     }
 
+    if (is_shop) return shop_request_put(to);
     if (is_sql) return sql_request_put(to, connection);
     if (transfers > 0) return ledger_request_put(to, connection);
     if (mode == MODE_GET) return key_put(mempcpy(lockstep_wire_put_head(to, 1, 4 + key_bytes), "get ", 4));
@@ -218,8 +279,12 @@ static struct grpc_client_call *call_start(struct connection *connection, const 
     /* On a busy host, a queue of large commands can take longer than the server's default deadline. */
     const uint64_t timeout_ns = (transfers > 0 ? SILENCE_MS_MAX : deadline_ms) * 1000000;
 
+    const bool has_key = idempotency != IDEMPOTENCY_NONE && flight != NULL;
+    struct grpc_pair key = {.name = {"idempotency-key", strlen("idempotency-key")}};
+    if (has_key) key.value = idempotency_key_next();
+
     struct grpc_client_call *call;
-    need_success(grpc_client_start(connection->codec, path, timeout_ns, NULL, 0, flight, &call));
+    need_success(grpc_client_start(connection->codec, path, timeout_ns, &key, has_key, flight, &call));
     connection_list(connection);
     return call;
 }
@@ -287,11 +352,27 @@ static void flight_judge(const struct flight *flight, bool has_succeeded)
         good++;
 }
 
+/* Print one line for each stall: its first slow call, in the seconds of `perf record -k monotonic`. */
+static void flight_report_slow(const struct flight *flight, uint64_t took_ns)
+{
+    static uint64_t reported_until_ns;
+    if (flight->began_ns < reported_until_ns) return;
+
+    reported_until_ns = flight->began_ns + took_ns;
+    fprintf(stderr, "slow call: began at %.4f, took %.1f ms%s\n", (double)flight->began_ns / SECOND_NS,
+            (double)took_ns / 1e6, host_pauses_affect(flight->began_ns) ? ", and the host paused" : "");
+}
+
 static void flight_finish(struct flight *flight)
 {
     need(flight != NULL && flight->is_awaited, "an answer has come that no request has caused");
     flight->is_awaited = false;
-    histogram_add(&latency, now_ns() - flight->began_ns, 1);
+
+    const uint64_t took_ns = now_ns() - flight->began_ns;
+    histogram_add(&latency, took_ns, 1);
+    if (watches_host && !host_pauses_affect(flight->began_ns)) histogram_add(&undisturbed_latency, took_ns, 1);
+    if (slow_ms > 0 && took_ns >= slow_ms * 1000000) flight_report_slow(flight, took_ns);
+
     finished++;
     flight_rest(flight);
 }
@@ -307,6 +388,8 @@ static struct lockstep_wire_field field_find(const uint8_t *bytes, size_t count,
 
 static void kv_message_came(struct connection *connection, const uint8_t *bytes, size_t count)
 {
+    if (is_shop) return; /* a service rejects a call with a status */
+
     if (!has_begun) {
         connection->session = field_find(bytes, count, 1).value;
     } else if (mode != MODE_BATCH) {
@@ -364,11 +447,14 @@ static void call_ended(void *owner, struct grpc_client_call *call, const struct 
             prepared++;
         return;
     }
-    if (victim == 0)
+    if (victim == 0 && failed++ == 0)
         fprintf(stderr, "%s: %.*s\n", grpc_status_name(result->status), (int)result->message.size,
                 result->message.data);
-    need(victim != 0, "a call has failed");
-    flight_rest(grpc_client_user(call));
+    need(victim != 0 || may_fail, "a call has failed");
+    if (may_fail)
+        flight_finish(grpc_client_user(call));
+    else
+        flight_rest(grpc_client_user(call));
 }
 
 /* --- connections --- */
@@ -471,7 +557,9 @@ static void connections_open(char *port_list)
     need(connections != NULL, "out of memory");
     pool_open(&pool, (size_t)4 << 30);
     epoll_fd = epoll_create1(0);
-    uint64_t session_count = is_kv && mode != MODE_GET && victim + deadline_ms + work_us == 0 ? calling_count : 0;
+    const bool has_sessions =
+        is_kv && !is_shop && mode != MODE_GET && victim + deadline_ms + work_us + idempotency == 0;
+    uint64_t session_count = has_sessions ? calling_count : 0;
     for (uint64_t i = 0; i < connection_count; i++) {
         connection_open(&connections[i], &pool, ports[i % port_count]);
         if (i < session_count) empty_call_start(&connections[i], "/lockstep.v1.Lockstep/OpenSession");
@@ -515,15 +603,48 @@ static void stop(int signal_number)
     is_stopped = true;
 }
 
+static void figures_print(void)
+{
+    const struct host_pauses pauses = host_pauses_so_far();
+    const struct {
+        const char *name;
+        uint64_t value;
+    } figures[] = {
+        {"count", finished * batch},
+        {"ns", now_ns() - began_ns},
+        {"p50_ns", histogram_quantile(&latency, 1, 2)},
+        {"p99_ns", histogram_quantile(&latency, 99, 100)},
+        {"p999_ns", histogram_quantile(&latency, 999, 1000)},
+        {"max_ns", latency.max_ns},
+        {"offered", started},
+        {"good", good},
+        {"failed", failed},
+        {"last_failure_ns", last_failure_ns},
+        {"host_pauses", pauses.count},
+        {"host_pause_max_ns", pauses.longest_ns},
+        {"undisturbed", histogram_up_to(&undisturbed_latency, HISTOGRAM_NS_MAX) * batch},
+        {"undisturbed_p99_ns", histogram_quantile(&undisturbed_latency, 99, 100)},
+        {"undisturbed_p999_ns", histogram_quantile(&undisturbed_latency, 999, 1000)},
+        {"undisturbed_max_ns", undisturbed_latency.max_ns},
+    };
+
+    for (size_t i = 0; i < sizeof figures / sizeof *figures; i++)
+        printf("%s\"%s\": %" PRIu64, i == 0 ? "{" : ", ", figures[i].name, figures[i].value);
+    puts("}");
+}
+
 int main(int argc, char **argv)
 {
-    need(argc >= 4, "usage: kv|sql|etcd put|batch|get PORT,... [NAME=VALUE...]");
+    need(argc >= 4, "usage: kv|sql|shop|etcd put|batch|get PORT,... [NAME=VALUE...]");
     is_sql = strcmp(argv[1], "sql") == 0;
-    is_kv = is_sql || strcmp(argv[1], "kv") == 0;
+    is_shop = strcmp(argv[1], "shop") == 0;
+    is_kv = is_sql || is_shop || strcmp(argv[1], "kv") == 0;
     while (mode < MODES && strcmp(argv[2], modes[mode].name) != 0) mode++;
     need(mode < MODES, "the mode is unknown");
     mode_path = is_kv ? modes[mode].kv_path : modes[mode].etcd_path;
     for (int i = 4; i < argc; i++) setting_read(argv[i]);
+    need(!is_shop || mode == MODE_PUT, "shop has only the mode put");
+    if (is_shop) mode_path = restocks ? "/shop.v1.Shop/Restock" : "/shop.v1.Shop/PlaceOrder";
     need(key_count > 0 && width > 0 && connections_per_port > 0 && value_bytes <= VALUE_BYTES_MAX &&
              strlen(prefix) <= PREFIX_BYTES_MAX && (batch == 1 || mode == MODE_BATCH) && (watchers == 0 || is_kv),
          "a setting is out of range");
@@ -541,6 +662,7 @@ int main(int argc, char **argv)
     setlinebuf(stdout);
     certificates_read();
     connections_open(argv[3]);
+    if (watches_host) need(host_pauses_watch(), "the host cannot be watched");
 
     puts("begun");
     has_begun = true;
@@ -549,10 +671,6 @@ int main(int argc, char **argv)
     for (flights_start(); victim != 0 ? finished == 0 : finished < started || has_more(); flights_start())
         connections_step();
     while (event_count < watchers * finished * batch) connections_step();
-    printf("{\"count\": %" PRIu64 ", \"ns\": %" PRIu64 ", \"p50_ns\": %" PRIu64 ", \"p99_ns\": %" PRIu64
-           ", \"max_ns\": %" PRIu64 ", \"offered\": %" PRIu64 ", \"good\": %" PRIu64 ", \"last_failure_ns\": %" PRIu64
-           "}\n",
-           finished * batch, now_ns() - began_ns, histogram_quantile(&latency, 1, 2),
-           histogram_quantile(&latency, 99, 100), (uint64_t)latency.max_ns, started, good, last_failure_ns);
+    figures_print();
     return 0;
 }

@@ -4,13 +4,16 @@ benchmarks = [lockstep_exe, lockstep_faults, transcode_module, machine_modules, 
 foreach extension : extension_tests
   benchmarks += extension.get('benchmarks', [])
 endforeach
-bench_programs = {'delay': [dep_base, dep_threads], 'load': [dep_base, dep_proto], 'slow_flush': dep_threads}
-foreach name, dependencies : bench_programs
-  set_variable(
-    'bench_' + name,
-    executable('bench_' + name, name + '.c', dependencies: dependencies, build_by_default: false),
-  )
-  benchmarks += get_variable('bench_' + name)
+bench_load = executable(
+  'bench_load',
+  'load.c',
+  'host_pauses.c',
+  dependencies: [dep_base, dep_proto, dep_threads],
+  build_by_default: false,
+)
+benchmarks += bench_load
+foreach name, dependencies : {'delay': [dep_base, dep_threads], 'slow_flush': dep_threads}
+  benchmarks += executable('bench_' + name, name + '.c', dependencies: dependencies, build_by_default: false)
 endforeach
 benchmarks += executable(
   'bench_shop_calls',

@@ -256,6 +256,14 @@ def table(head, rows):
     return first + "|---" * len(head) + "|\n" + "".join(others)
 
 
+def replace_table(path, name, text):
+    """Replace what a document has between the lines <!-- bench: NAME --> and <!-- bench: end -->."""
+    section = rf"(?s)(?<=<!-- bench: {name} -->\n).*?(?=<!-- bench: end -->)"
+
+    # Without the count, an empty section would be followed by a match up to the next end.
+    path.write_text(re.sub(section, f"{text}\n", path.read_text(), count=1))
+
+
 def winner(ours, theirs, more_is_better):
     """The cell that says whether lockstep or etcd is better."""
     name = "lockstep" if (ours > theirs) == more_is_better else "**etcd**"

@@ -50,6 +50,11 @@ class Benchmarks(Case):
         self.assertEqual(filled, (empty, empty.count("<!-- bench: end")))
         self.assertIn("leader frozen", (tree / "docs/speed.svg").read_text())
 
+    def test_service_measures_the_shop_in_two_builds(self):
+        options = "--orders 2000 --calls 1000 --rounds 1 --seconds 0.2"
+        out = self.bench("service", options, "--old-build", settings.BUILD, "--dir", self.directory)
+        self.check_rows(out, "CPU time with keys", "p99.9", "pauses of the host", "slowest batch")
+
     def test_failover_times_a_killed_and_a_frozen_leader(self):
         out = self.bench("failover", "--kills 1 --freezes 1", "--dir", self.directory)
         self.check_rows(out, "killed leader", "frozen leader")
