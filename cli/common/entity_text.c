@@ -241,6 +241,15 @@ Output__Job *output_job(const struct pb_job *job)
                   .message = output_slice(job->message), .fields = output_json(job->fields));
 }
 
+Output__Job *output_listed_job(const struct pb_listed_job *listed)
+{
+    Output__Job *output = output_job(&listed->job);
+    output->state = output_slice(slice_of(pb_enum_name(&pb_job_state, listed->state)));
+    output->since_ns = listed->since_ns;
+    output->why = output_slice(listed->why);
+    return output;
+}
+
 Output__DeadLetter *output_dead_letter(const struct pb_dead_letter *dead_letter)
 {
     static char id[24];

@@ -54,6 +54,7 @@ void pair_print(FILE *to, const struct pb_stored_pair *pair, uint64_t now_ns);
 
 Output__Entity *output_entity(const struct pb_entity *entity);
 Output__Job *output_job(const struct pb_job *job);
+Output__Job *output_listed_job(const struct pb_listed_job *listed);
 Output__DeadLetter *output_dead_letter(const struct pb_dead_letter *dead_letter);
 Output__Json *output_json(struct slice text);
 ProtobufCBinaryData output_slice(struct slice word);

@@ -21,7 +21,7 @@
 #include "kit/harness/debugger.h"
 #include "statemachine/rejection.h"
 
-enum { FLAG_CALL_TIMEOUT, FLAG_GDB };
+enum { FLAG_CALL_TIMEOUT, FLAG_GDB, FLAG_END_MARKS };
 enum { TICKS_PER_LINE = 100000 };
 
 static void prompt_print_bytes(FILE *to, struct slice bytes)
@@ -193,6 +193,43 @@ static void prompt_print_call(FILE *to, const struct machine_under_test *machine
         prompt_print_event(to, event, false, 0);
 }
 
+static Output__EncodedResponse *prompt_output_response(struct slice response)
+{
+    return OUTPUT(EncodedResponse, .data = output_bytes(response.data, response.size));
+}
+
+/* Add the responses of a call as protobuf, so that a test in another language can decode them. */
+static void prompt_output_encoded(Output__Interaction *output, const struct interaction *interaction)
+{
+    struct kit_message result = interaction_result(interaction);
+    if (interaction->kind != INTERACTION_QUERY) {
+        if (result.number == 0) OUTPUT_ADD(output, encoded_responses, prompt_output_response(result.head));
+        return;
+    }
+
+    for (struct kit_message part; kit_message_take(&result.body, &part);) {
+        if (part.number == CHILD_STEP_RESPONSE)
+            OUTPUT_ADD(output, encoded_responses, prompt_output_response(part.body));
+        else
+            output->stream_continues = true;
+    }
+}
+
+/* Add the jobs that the interaction has taken or listed. */
+static void prompt_output_jobs(Output__Interaction *output, const struct interaction *interaction)
+{
+    const struct kit_message result = interaction_result(interaction);
+    if (result.number != 0) return;
+
+    struct pb_take_response taken;
+    if (interaction->request == KIND_TAKE && pb_read(result.head, &taken))
+        for (struct pb_job job; pb_next(&taken.jobs, &job);) OUTPUT_ADD(output, jobs, output_job(&job));
+
+    struct pb_list_jobs_response listed;
+    if (interaction->request == KIND_LIST_JOBS && pb_read(result.head, &listed))
+        for (struct pb_listed_job job; pb_next(&listed.jobs, &job);) OUTPUT_ADD(output, jobs, output_listed_job(&job));
+}
+
 /* responses  a line of JSON for each response of a call; NULL = the interaction is not a call
  * deferring  the command whose deferred reply the interaction has, or NULL */
 static void prompt_print_json(const struct interaction *interaction, struct kit_message result,
@@ -206,15 +243,19 @@ static void prompt_print_json(const struct interaction *interaction, struct kit_
     else if (interaction->kind >= LOCKSTEP_TICK)
         kind = "tick";
 
+    const struct rejection rejection = rejection_of(result.number);
     Output__Interaction *output =
         OUTPUT(Interaction, .line = line_number, .kind = kind, .position = interaction->stamp.position,
                .command_position = deferring != NULL ? deferring->stamp.position : 0,
-               .time_ns = interaction->stamp.time_ns, .code = rejection_of(result.number).status);
+               .time_ns = interaction->stamp.time_ns, .code = rejection.status, .own_code = rejection.code);
 
     if (responses == NULL || result.number != 0) output->reply = output_slice(result.head);
-    if (responses != NULL)
+    if (responses != NULL) {
         for (struct slice rest = slice_of_buffer(responses); rest.size > 0;)
             OUTPUT_ADD(output, responses, output_json(slice_split(&rest, '\n')));
+        prompt_output_encoded(output, interaction);
+    }
+    prompt_output_jobs(output, interaction);
 
     for (struct kit_message event; interaction->kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);)
         OUTPUT_ADD(output, events,
@@ -363,11 +404,15 @@ int prompt_loop(struct prompt *prompt, int input_fd)
         if (is_typed) fputs("> ", stderr);
         const char *line = line_read(&reader);
         if (line == NULL) break;
-        if (line[0] == 0) continue;
 
-        if (!is_typed && !cli->json) printf("%s%s\n", line_is_expectation(line) ? "" : "> ", line);
-        int line_rc = prompt->run_line(prompt, line, number);
-        if (rc == EXIT_OK && !is_typed) rc = line_rc; /* interactive mistakes do not set the exit code */
+        if (line[0] != 0) {
+            if (!is_typed && !cli->json) printf("%s%s\n", line_is_expectation(line) ? "" : "> ", line);
+            int line_rc = prompt->run_line(prompt, line, number);
+            if (rc == EXIT_OK && !is_typed) rc = line_rc; /* interactive mistakes do not set the exit code */
+        }
+
+        if (prompt->marks_ends)
+            output_print(OUTPUT(EndOfLine, .line = number, .kind = "end", .time_ns = prompt->runner.now.time_ns));
     }
 
     if (reader.why[0] != 0) rc = cli_fail(cli, EXIT_USAGE, "the script", "", "%s", reader.why);
@@ -382,6 +427,9 @@ int prompt_loop(struct prompt *prompt, int input_fd)
 
 static int prompt_run(struct cli *cli)
 {
+    const bool marks_ends = cli->values[FLAG_END_MARKS] != NULL;
+    if (marks_ends && !cli->json) return cli_fail(cli, EXIT_USAGE, "--end-marks", "add -o json", "the marks are JSON");
+
     struct machine_under_test machine;
     const bool has_file = cli->word_count > 1 && strcmp(cli->words[1], "-") != 0;
     const int input_fd = has_file ? open(cli->words[1], O_RDONLY | O_CLOEXEC) : STDIN_FILENO;
@@ -397,7 +445,7 @@ static int prompt_run(struct cli *cli)
         rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &machine.call_timeout_ns);
 
     if (rc == EXIT_OK) {
-        struct prompt prompt = {.cli = cli, .help = "", .run_line = prompt_run_line};
+        struct prompt prompt = {.cli = cli, .help = "", .marks_ends = marks_ends, .run_line = prompt_run_line};
         (void)script_runner_open(&prompt.runner, &machine);
         rc = prompt_loop(&prompt, input_fd);
         script_runner_close(&prompt.runner);
@@ -419,6 +467,8 @@ const struct command command_machine_run = {
                "An expectation that does not hold, a broken invariant and a crash give the exit code 1.\n",
     .flags = (const struct cli_flag[]){[FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", CALL_TIMEOUT_HELP},
                                        [FLAG_GDB] = {"gdb", NULL, "run the state machine under gdb"},
+                                       [FLAG_END_MARKS] = {"end-marks", NULL,
+                                                           "with -o json, mark the end of each line's output"},
                                        {0}},
     .run = prompt_run,
 };

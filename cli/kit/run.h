@@ -10,6 +10,7 @@ struct prompt {
     struct script_runner runner;
     struct expectations expectations;
     const char *help; /* about further lines; "" = there are none */
+    bool marks_ends;  /* print an EndOfLine after the output of each line */
     int (*run_line)(struct prompt *prompt, const char *line,
                     unsigned number); /* takes those lines, or is prompt_run_line() */
 };

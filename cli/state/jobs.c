@@ -147,11 +147,7 @@ static bool jobs_visit_job(struct entity_list *list, const union pb_any *item)
     const struct pb_listed_job job = item->listed_job;
     const char *state = pb_enum_name(&pb_job_state, job.state);
     if (list->entities->cli->json) {
-        Output__Job *output = output_job(&job.job);
-        output->state = output_slice(slice_of(state));
-        output->since_ns = job.since_ns;
-        output->why = output_slice(job.why);
-        output_print(output);
+        output_print(output_listed_job(&job));
         return true;
     }
 

@@ -183,6 +183,24 @@ class Commands(KitCase):
         )
         self.assertEqual(last, "marked")
 
+    def test_a_program_finds_the_end_of_each_line_and_the_jobs(self):
+        self.build("managed")
+        lines = "mark\n\n+ soon\n? .jobs audits\n.work audits % ff\n.work audits\n+ 500ms\n"
+        out = self.machine("run managed.so -o json --end-marks", 2, lines)
+        objects = [json.loads(line) for line in out.splitlines() if line.startswith("{")]
+
+        self.assertEqual(
+            " ".join(o.get("kind", "error") for o in objects),
+            "command end end error end query end command command end command end end",
+        )
+        self.assertEqual(
+            [[(job["state"], job["data"]) for job in o["jobs"]] for o in objects if "jobs" in o],
+            [[], [("waiting", "0")], [(None, "0")], [], []],
+        )
+        self.assertEqual(objects[8]["events"], [{"name": "audits/0", "content_base64": "/w=="}])
+        self.assertEqual(objects[-1]["time_ns"] - objects[1]["time_ns"], 500_000_000)
+        self.assertIn("add -o json", self.machine("run managed.so --end-marks", 2))
+
     def test_a_query_may_stay_unanswered_as_in_a_node(self):
         self.build("machine")
         self.assertIn(
@@ -710,9 +728,12 @@ class Services(KitCase):
             'the request is malformed\n{"name":"ann","cents":"5"}\n'
             '{"name":"bob"}\nthe stream would wait for an event with the prefix "account/bob"\naccount/ann 5\n',
         )
+        results = [json.loads(line) for line in self.machine("run my_shop.so -o json", 0, lines).splitlines()[:4]]
+        self.assertEqual(results[0]["responses"], [{"name": "ann", "cents": "5"}])
+        ann, bob = {"data": "\n\x03ann\x10\x05"}, {"data": "\n\x03bob"}
         self.assertEqual(
-            json.loads(self.machine("run my_shop.so -o json", 0, self.DEPOSIT))["responses"],
-            [{"name": "ann", "cents": "5"}],
+            [(result["code"], result["encoded_responses"], result["stream_continues"]) for result in results],
+            [(0, [ann], False), (3, [], False), (0, [ann], False), (0, [bob], True)],
         )
         for line, sentence in [
             ("posit {}", "there is no method 'posit'"),
