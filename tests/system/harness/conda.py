@@ -23,22 +23,26 @@ def program(name):
     return path
 
 
-if __name__ == "__main__":  # before the tests, so that none of them waits for the network
-    verb = "install" if (FOLDER / "conda-meta").exists() else "create"
+def install(folder, packages):
+    verb = "install" if (folder / "conda-meta").exists() else "create"
     code, out, errors = process.run(
         [
             "micromamba",
             verb,
             "--yes",
             "--root-prefix",
-            f"{FOLDER}-cache",
+            f"{folder}-cache",
             "--prefix",
-            FOLDER,
+            folder,
             "--override-channels",
             "--channel",
             "conda-forge",
-            *PACKAGES,
+            *packages,
         ],
         seconds=1800,
     )
-    assert code == 0, f"micromamba cannot install {PACKAGES}: {out}{errors}"
+    assert code == 0, f"micromamba cannot install {packages}: {out}{errors}"
+
+
+if __name__ == "__main__":  # before the tests, so that none of them waits for the network
+    install(FOLDER, PACKAGES)
