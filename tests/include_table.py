@@ -72,6 +72,7 @@ COUNTERPARTS = {
     "docs": "docs",
     "examples": "examples",
     "include": "sdk/include",
+    "lockstep": "examples",  # the Go module is compiled in a user's project
     "machine": "statemachine/machines",
     "templates": "examples/templates",
     "tests": "tests",

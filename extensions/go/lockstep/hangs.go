@@ -1,0 +1,50 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package lockstep
+
+// #include "shim.h"
+import "C"
+
+import (
+	"fmt"
+	"os"
+	"runtime"
+	"strings"
+	"time"
+)
+
+const hangSeconds = 2
+
+// watchForHangs prints the stack of a call that keeps running. The node cannot unwind a Go stack, so its own report of
+// a hang has only one frame. Standard error goes to the node's log.
+func watchForHangs() {
+	var watched C.uint64_t
+	var seconds int
+
+	for {
+		time.Sleep(time.Second)
+
+		running := C.go_running_call()
+		if running == 0 || running != watched {
+			watched, seconds = running, 0
+			continue
+		}
+
+		seconds++
+		if seconds == hangSeconds {
+			fmt.Fprintf(os.Stderr, "a call has been running for over %d s:\n%s\n", hangSeconds, stackOfCall())
+		}
+	}
+}
+
+func stackOfCall() string {
+	stacks := make([]byte, 1<<20)
+	stacks = stacks[:runtime.Stack(stacks, true)]
+
+	for _, stack := range strings.Split(string(stacks), "\n\n") {
+		if authorsFrames, _, isCall := strings.Cut(stack, "\nlockstep.dispatch("); isCall {
+			return authorsFrames
+		}
+	}
+	return "it has just returned"
+}

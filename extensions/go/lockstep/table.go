@@ -1,0 +1,167 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package lockstep
+
+/*
+#include "shim.h"
+
+#cgo noescape go_row_get
+#cgo nocallback go_row_get
+
+typedef struct { struct lockstep_bytes row; bool exists; } go_row;
+
+static const struct lockstep_table_spec *go_spec(size_t table) { return go_definition.schema->tables[table]; }
+
+static go_row go_row_get(size_t table, _GoString_ id)
+{
+	go_row found = {0};
+	found.exists = lockstep_table_get(go_current.state, go_spec(table), BYTES(id), &found.row);
+	return found;
+}
+
+static bool go_row_put(size_t table, _GoString_ id, _GoString_ row, uintptr_t decoded)
+{
+	return lockstep_table_put(go_current.state, go_spec(table), BYTES(id), BYTES(row), (const void *)decoded);
+}
+
+static bool go_row_delete(size_t table, _GoString_ id)
+{
+	return lockstep_table_delete(go_current.state, go_spec(table), BYTES(id));
+}
+*/
+import "C"
+
+import (
+	"fmt"
+	"iter"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// Table holds messages under their ids. A row is the value of the key NAME/ID, and is stored in the same way in every
+// language. "lockstep list", exports and the dashboard show rows as JSON.
+//
+// Reading a row that is not a valid Row panics.
+type Table[Row proto.Message] struct {
+	table
+	newRow func() Row
+}
+
+// AnyTable is a [*Table] of any type of row, for [Machine.Tables].
+type AnyTable interface {
+	untyped() *table
+}
+
+// table is the part of a Table that does not depend on the type of its rows.
+type table struct {
+	name       string
+	newMessage func() proto.Message
+	indexes    []*index
+
+	// Set when the plugin is loaded.
+	spec   *C.struct_lockstep_table_spec
+	number C.size_t
+}
+
+// NewTable declares a table with up to 16 indexes. The name has 1 to 31 of a-z A-Z 0-9 _ -. Assign the result to a
+// package variable, and list it in [Machine.Tables].
+//
+//	var items = lockstep.NewTable[*pb.Item]("item")
+//	var orders = lockstep.NewTable("order", byCustomer)
+func NewTable[Row proto.Message](name string, indexes ...*Index[Row]) *Table[Row] {
+	newRow := constructor[Row]()
+	t := &Table[Row]{newRow: newRow}
+
+	t.name = name
+	t.newMessage = func() proto.Message { return newRow() }
+	for _, index := range indexes {
+		t.indexes = append(t.indexes, &index.index)
+	}
+	return t
+}
+
+func (t *table) untyped() *table { return t }
+
+func (t *table) mustBeUsable(reader Reader) {
+	reader.mustBeOpen()
+	if t.spec == nil {
+		panic(fmt.Sprintf("lockstep: the table %s is missing in Machine.Tables", t.name))
+	}
+}
+
+func (t *table) parseRow(id string, stored C.struct_lockstep_bytes, row proto.Message) {
+	if !parseStored(borrow(stored), row) {
+		panicOnValue(t.name+"/"+id, row)
+	}
+}
+
+// Get returns the row with this id, and whether it exists. If not, the row is a new empty message, and never nil.
+func (t *Table[Row]) Get(reader Reader, id string) (Row, bool) {
+	t.mustBeUsable(reader)
+	found := C.go_row_get(t.number, id)
+
+	row := t.newRow()
+	if found.exists {
+		t.parseRow(id, found.row, row)
+	}
+	return row, bool(found.exists)
+}
+
+// Has reports whether a row exists.
+func (t *Table[Row]) Has(reader Reader, id string) bool {
+	t.mustBeUsable(reader)
+	return bool(C.go_row_get(t.number, id).exists)
+}
+
+// Put inserts or replaces a row, and updates its indexes. If the id is empty, or the row would break a unique index,
+// Put does not return, and the call is rejected with INVALID_ARGUMENT or ALREADY_EXISTS.
+func (t *Table[Row]) Put(tx *Tx, id string, row Row) {
+	t.mustBeUsable(tx)
+	if !row.ProtoReflect().IsValid() {
+		panic(fmt.Sprintf("lockstep: a row of the table %s is nil", t.name))
+	}
+	pair := lend(appendMessage(append(buffer, id...), row))
+
+	// The index functions get this message, which saves decoding it again.
+	decoded := holdRow(row)
+	hasSucceeded := C.go_row_put(t.number, pair[:len(id)], pair[len(id):], decoded)
+	lockstep_go_release(decoded)
+	abortUnless(bool(hasSucceeded))
+}
+
+// Delete deletes a row with its index entries, and reports whether it existed.
+func (t *Table[Row]) Delete(tx *Tx, id string) bool {
+	t.mustBeUsable(tx)
+	return bool(C.go_row_delete(t.number, lend(append(buffer, id...))))
+}
+
+// Scan iterates over a range of ids and their rows. The loop may write.
+//
+//	for id, order := range orders.Scan(view, lockstep.Range{}) {
+func (t *Table[Row]) Scan(reader Reader, ids Range) iter.Seq2[string, Row] {
+	return scanRows[Row](t.selection(reader, ids))
+}
+
+// Count returns the number of rows in a range of ids, without visiting them.
+func (t *Table[Row]) Count(reader Reader, ids Range) int {
+	return t.selection(reader, ids).count()
+}
+
+// Page returns up to size rows in the order of their ids. The token is empty, or comes from the previous page.
+// nextToken is empty on the last page. An invalid token or size rejects the call with INVALID_ARGUMENT.
+func (t *Table[Row]) Page(reader Reader, ids Range, token string, size int) (rows []Row, nextToken string) {
+	return readPage[Row](t.selection(reader, ids), token, size)
+}
+
+func (t *table) selection(reader Reader, ids Range) selection {
+	t.mustBeUsable(reader)
+
+	// The engine has no After, but one of the bounds can express it.
+	switch {
+	case ids.After != "" && !ids.Reverse:
+		ids.From = max(ids.From, ids.After+"\x00")
+	case ids.After != "" && (ids.To == "" || ids.After < ids.To):
+		ids.To = ids.After
+	}
+	return selection{reader, t, nil, KeyRange{Key(ids.Prefix), Key(ids.From), Key(ids.To), ids.Reverse}}
+}
