@@ -14,10 +14,10 @@ BAD_SIZE = 1006
 
 
 class HungryCase(MachineCase):
-    def start(self, keys, wrapper=(), **runner):
-        """Start one node, and give each key a value of 1 MiB."""
+    def start(self, keys, wrapper=(), window=1024, **runner):
+        """Start one node, and give each key a value of 1 MiB. A small window splits a request into several entries."""
         sections = {"runner": runner, "storage": {"memtable": "2MiB", "snapshot_work": "1h"}}
-        sections["testing"] = {"window": 1024}  # admission control would split a large entry
+        sections["testing"] = {"window": window}
         self.nodes = self.cluster(nodes=1, machine="./hungry.so", ring=8 * MIB, sections=sections)
         self.nodes.machine_may_fail = True
         self.nodes["n1"].wrapper = wrapper
@@ -60,6 +60,10 @@ class Memory(HungryCase):
         rounds = 6 if settings.FULL else 1  # six need more spills than a manifest has places
         self.check_large_entry_is_applied(node, 56, rounds)
         self.check_runaway_is_skipped(node, "rewrite")
+
+    def test_a_large_entry_that_follows_one_whose_flush_is_running_is_applied(self):
+        node = self.start(2, window=1, memory="24MiB")
+        self.check_large_entry_is_applied(node, 56)
 
     def test_a_command_that_changes_more_than_memory_holds_is_rejected(self):  # MS17
         node = self.start(100, memory="64MiB")

@@ -317,7 +317,10 @@ static bool machine_has_events(struct apply *apply)
 static bool machine_spill_if_due(struct apply *apply, struct child *child)
 {
     const struct child_tables *t = &child->tables;
-    if (t->has_spilled) return t->flush_generation != 0;
+
+    /* A memtable that is being flushed is not counted below, and the successor would inherit it. */
+    if (t->flush_generation != 0) return true;
+    if (t->has_spilled) return false;
 
     /* A smaller memtable fits into memory twice, as the successor needs it. */
     uint64_t memory_bytes = apply->options.memory_bytes;

@@ -637,7 +637,7 @@ static bool snapshot_must_hurry(const struct apply *apply, const struct child *c
 {
     if (!child_runs(child)) return false;
     if (child->channel.board->paused_index != 0 || child_is_stalled(child) || apply->delays_flushes) return true;
-    if (child->tables.has_spilled) return true;
+    if (child->tables.has_spilled || child->status.at_end) return true;
 
     uint64_t worked_ns = child->status.apply_ns - child->saved_ns;
     return worked_ns > (apply->now_ns - apply->snapshots->began_ns) / TIME_PER_BUSY_WORK;
