@@ -6,5 +6,5 @@
 extension_help+='
   bench sql [ARGS]         compare the state machine sql with SQLite and dqlite'
 
-bench_packages+=([sql]="typescript dqlite")
+bench_packages+=([sql]="typescript dqlite" [features]="${bench_packages[features]} typescript")
 short_system_test+=([sql]=system_sql_data)

@@ -55,6 +55,13 @@ class Benchmarks(Case):
         out = self.bench("service", options, "--old-build", settings.BUILD, "--dir", self.directory)
         self.check_rows(out, "CPU time with keys", "p99.9", "pauses of the host", "slowest batch")
 
+    def test_features_measures_the_rows_of_the_core_and_of_the_extensions(self):
+        out = self.bench("features", "--scale 0.001 --rounds 1 --no-release", "--dir", self.directory)
+        for row in ("`tail -o json`", "`watch --backup`", "`machine run`, queries"):
+            self.check_rows(out, row + r" \| \w+ \| [\d,]+")
+        if "etcd" in settings.EXTENSIONS:
+            self.check_rows(out, r"`import etcd` \| key \| [\d,]+")
+
     def test_failover_times_a_killed_and_a_frozen_leader(self):
         out = self.bench("failover", "--kills 1 --freezes 1", "--dir", self.directory)
         self.check_rows(out, "killed leader", "frozen leader")

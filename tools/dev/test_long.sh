@@ -238,7 +238,7 @@ long_platforms() {
 long_tools() {
     local -x LOCKSTEP_FULL=1
     local guide="docs/service.md, with grpcurl"
-    ensure build test typescript node system
+    ensure build test typescript node system rclone
     built || return
 
     check "every benchmark, briefly" system_python tests/system/test_benchmarks.py

@@ -121,13 +121,14 @@ def alone():
         yield
 
 
-def optimised_release():
-    """Build the last release with the optimisation of build/O2, for a benchmark. Returns the build directory."""
+def optimised_release(*targets):
+    """Build the last release with the optimisation of build/O2, for a benchmark. Returns the build directory.
+    targets: in addition to the binary and the built-in state machines."""
     source = source_of(releases()[-1]["commit"])
     build = source / "O2"
     if not (build / "build.ninja").exists():
         run("meson", "setup", "-Dtests=disabled", "-Doptimization=2", "-Ddebug=false", "-Db_lto=false", build, source)
-    run("ninja", "-C", build, "lockstep", "kv.so", "etcd-api.so")
+    run("ninja", "-C", build, "lockstep", "kv.so", "etcd-api.so", *targets)
     return build
 
 
