@@ -31,6 +31,7 @@ struct copy {
 struct copies {
     unsigned count;
     bool take_turns;
+    bool has_threads;  /* then only list[0] is loaded */
     unsigned resident; /* the copy whose contents are in the file's memory */
     struct copies *second;
     struct copy list[];
@@ -104,6 +105,12 @@ static bool copies_need_protobuf(const struct version_file *file)
     return false;
 }
 
+static bool copies_have_go_runtime(const struct version_file *file)
+{
+    static const char mark[] = "\xff Go buildinf:";
+    return memmem(file->bytes, file->count, mark, strlen(mark)) != NULL;
+}
+
 /* C++ registers the destructor of a local static variable on first use, and so again after each reset. The variable
  * would be destroyed many times at exit. A state machine's real process never exits normally, either. */
 static int copy_skip_destructor(void (*destructor)(void *), void *object, void *file)
@@ -142,10 +149,16 @@ static int copies_load(const char *path, const char *name, unsigned count, const
     lk_assert(copies != NULL);
 
     int rc = plugin_read(path, &file, why, why_capacity);
-    copies->take_turns = rc == 0 && copies_need_protobuf(&file);
+    copies->has_threads = rc == 0 && copies_have_go_runtime(&file);
+    copies->take_turns = rc == 0 && !copies->has_threads && copies_need_protobuf(&file);
     if (copies->take_turns && first != NULL && first->take_turns) {
         snprintf(why, why_capacity, "%s: libprotobuf cannot hold two versions of a message; leave out --second", path);
         rc = LOCKSTEP_EINVAL;
+    }
+
+    if (copies->has_threads) {
+        rc = plugin_load(&file, path, name, &copies->list[0].plugin, why, why_capacity);
+        copies->count = count;
     }
 
     for (; rc == 0 && copies->count < count; copies->count++) {
@@ -192,6 +205,11 @@ const char *copies_version(const struct copies *copies)
     return copies->list[0].plugin.machine.version;
 }
 
+bool copies_survive_fork(const struct copies *copies)
+{
+    return !copies->has_threads && (copies->second == NULL || !copies->second->has_threads);
+}
+
 void copies_enter(struct copies *copies, unsigned i)
 {
     if (!copies->take_turns || copies->resident == i) return;
@@ -210,6 +228,7 @@ void copies_enter(struct copies *copies, unsigned i)
 const struct lockstep_machine *copies_fresh(struct copies *copies, unsigned i)
 {
     lk_assert(i < copies->count);
+    if (copies->has_threads) return &copies->list[0].plugin.machine;
     copies_enter(copies, i);
 
     struct copy *copy = &copies->list[i];

@@ -6,7 +6,10 @@
  * Workers take seeds from a counter in shared memory, and add their statistics there. A failed check aborts the
  * worker, whose signal handler prints the end of the trace and the command that replays the seed. At the end, the
  * statistics serve as a coverage check: a run fails if enough seeds have passed without ever reaching a case that
- * they are meant to test. */
+ * they are meant to test.
+ *
+ * Workers are forked. If the plugin cannot survive that, they then execute this program again, with the same arguments
+ * and with their task in WORKER_VARIABLE. */
 #include <errno.h>
 #include <getopt.h>
 #include <inttypes.h>
@@ -28,6 +31,8 @@
 #include "kit/sim/workload.h"
 #include "kit/sim/world.h"
 
+#define WORKER_VARIABLE "LOCKSTEP_SIM_WORKER"
+
 enum { JOBS_MAX = 64, CANARY_SEEDS = 40, SHARING_SEEDS_MIN = 10 };
 
 /* A seed only computes, so it is limited by CPU time, however busy the host is. The wall-clock limit is for a state
@@ -41,8 +46,15 @@ struct options {
     unsigned jobs;
 };
 
+/* What a worker does. */
+struct worker_task {
+    unsigned job;
+    uint64_t canary_seed; /* 0 = run ordinary seeds */
+};
+
 /* Shared with the workers. */
 struct shared {
+    uint64_t end_us;               /* no seed begins later */
     _Atomic uint64_t next;         /* the next seed, counted from the first */
     _Atomic uint64_t done, failed; /* seeds that passed, and seeds that failed */
     _Atomic uint64_t undecided;    /* histories that were too hard to check */
@@ -71,7 +83,9 @@ struct shared {
 };
 
 static struct options options;
+static char **arguments;
 static struct shared *shared;
+static int shared_fd;
 static struct copies *copies; /* separately loaded copies of the plugin; never freed */
 static struct workload *workload;
 static uint64_t seed_now;
@@ -249,14 +263,11 @@ static void seed_run_and_count(uint64_t seed)
     shared->done++;
 }
 
-static uint64_t end_us; /* no seed begins later */
-
-static _Noreturn void sim_worker_run(unsigned job)
+static _Noreturn void sim_run_seeds(unsigned job)
 {
-    sim_catch_signals();
     for (;;) {
         if (shared->failed > 0 && !options.keep_going) break;
-        if (now_us(CLOCK_MONOTONIC) >= end_us) break;
+        if (now_us(CLOCK_MONOTONIC) >= shared->end_us) break;
 
         uint64_t i = shared->next++;
         if (i >= options.seeds) break;
@@ -281,22 +292,66 @@ static void canary_plan(struct sim_plan *plan, uint64_t seed)
     plan->fault_ns[FAULT_ALL_DOWN] = 5 * SIM_S;
 }
 
+static _Noreturn void canary_run(uint64_t seed)
+{
+    struct sim_plan plan;
+    struct run_result result;
+    if (freopen("/dev/null", "w", stderr) == NULL) _exit(0);
+
+    canary_plan(&plan, seed);
+    seed_limit_time(SEED_CPU_SECONDS_MAX, SEED_WALL_SECONDS_MAX);
+    run_seed(&plan, copies, workload, false, &result);
+    _exit(0);
+}
+
+/* --- workers -------------------------------------------------------------------------------------------------- */
+
+static _Noreturn void sim_worker_run(struct worker_task task)
+{
+    if (task.canary_seed != 0) canary_run(task.canary_seed);
+    sim_run_seeds(task.job);
+}
+
+/* Returns the worker's pid, or -1 after printing the error. */
+static pid_t sim_worker_spawn(struct worker_task task)
+{
+    const bool executes = !copies_survive_fork(copies);
+    if (executes) {
+        char text[64];
+        text_format(text, sizeof text, "%d %u %" PRIu64, shared_fd, task.job, task.canary_seed);
+        const int rc = setenv(WORKER_VARIABLE, text, 1);
+        lk_assert(rc == 0);
+    }
+
+    fflush(stdout);
+    const pid_t child = fork();
+    if (child < 0) perror("lockstep-sim: fork");
+    if (child != 0) return child;
+
+    if (executes) {
+        execv("/proc/self/exe", arguments);
+        perror("lockstep-sim: exec");
+        _exit(1);
+    }
+
+    if (task.canary_seed == 0) sim_catch_signals();
+    sim_worker_run(task);
+}
+
+/* Whether this process is a worker that was executed. If so, set shared_fd. */
+static bool sim_worker_read_task(struct worker_task *ret)
+{
+    const char *text = getenv(WORKER_VARIABLE);
+    return text != NULL && sscanf(text, "%d %u %" SCNu64, &shared_fd, &ret->job, &ret->canary_seed) == 3;
+}
+
+/* --- all seeds ------------------------------------------------------------------------------------------------ */
+
 /* Returns the first canary seed that failed a check; 0 = none did. Exits if a seed cannot be run. */
 static uint64_t canary(void)
 {
     for (uint64_t seed = 1; seed <= CANARY_SEEDS; seed++) {
-        fflush(stdout);
-        pid_t child = fork();
-        if (child == 0) {
-            struct sim_plan plan;
-            struct run_result result;
-            if (freopen("/dev/null", "w", stderr) == NULL) _exit(0);
-            canary_plan(&plan, seed);
-            seed_limit_time(SEED_CPU_SECONDS_MAX, SEED_WALL_SECONDS_MAX);
-            run_seed(&plan, copies, workload, false, &result);
-            _exit(0);
-        }
-
+        const pid_t child = sim_worker_spawn((struct worker_task){.canary_seed = seed});
         int status = 0;
         if (child < 0 || waitpid(child, &status, 0) != child) {
             perror("lockstep-sim: cannot run the canary");
@@ -310,24 +365,13 @@ static uint64_t canary(void)
     return 0;
 }
 
-/* --- all seeds ------------------------------------------------------------------------------------------------ */
-
-static pid_t sim_worker_spawn(unsigned job)
-{
-    fflush(stdout);
-    pid_t child = fork();
-    if (child == 0) sim_worker_run(job);
-    if (child < 0) perror("lockstep-sim: fork");
-    return child;
-}
-
 /* Run the workers until all have exited. With --keep-going, a worker that dies is replaced. */
 static void run_all(void)
 {
     pid_t jobs[JOBS_MAX];
     unsigned alive = 0;
     for (unsigned job = 0; job < options.jobs; job++) {
-        jobs[job] = sim_worker_spawn(job);
+        jobs[job] = sim_worker_spawn((struct worker_task){.job = job});
         if (jobs[job] > 0) alive++;
     }
     if (alive == 0) shared->failed++;
@@ -344,7 +388,7 @@ static void run_all(void)
             shared->failed++;
             printf("failed: seed 0x%" PRIx64 "\n", (uint64_t)shared->running[job]);
             if (!options.keep_going) break;
-            jobs[job] = sim_worker_spawn(job);
+            jobs[job] = sim_worker_spawn((struct worker_task){.job = job});
             if (jobs[job] > 0) alive++;
             break;
         }
@@ -689,6 +733,13 @@ int main(int argc, char **argv)
         return 2;
     }
 
+    /* Go turns a nil dereference into a panic, and passes other signals on to the handlers that it finds at load time.
+     * So these must be installed first. */
+    struct worker_task task = {0};
+    const bool is_worker = sim_worker_read_task(&task);
+    if (options.one_seed || (is_worker && task.canary_seed == 0)) sim_catch_signals();
+    arguments = argv;
+
     if (copies_open(options.machine, SIM_COPIES, &copies, why, sizeof why) != 0 ||
         (options.second != NULL && copies_open_second(copies, options.second, why, sizeof why) != 0)) {
         fprintf(stderr, "lockstep-sim: %s\n", why);
@@ -710,18 +761,19 @@ int main(int argc, char **argv)
     mallopt(M_MMAP_THRESHOLD, 1 << 30);
     mallopt(M_TRIM_THRESHOLD, 1 << 30);
 
-    shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    if (shared == MAP_FAILED) {
-        perror("lockstep-sim: mmap");
+    if (!is_worker) shared_fd = memfd_create("lockstep-sim", 0);
+    shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, shared_fd, 0);
+    if (shared == MAP_FAILED || ftruncate(shared_fd, sizeof *shared) != 0) {
+        perror("lockstep-sim: shared memory");
         return 2;
     }
+    if (is_worker) sim_worker_run(task);
 
     uint64_t begin_us = now_us(CLOCK_MONOTONIC);
-    end_us = options.minutes > 0 ? begin_us + options.minutes * 60000000 : UINT64_MAX;
+    shared->end_us = options.minutes > 0 ? begin_us + options.minutes * 60000000 : UINT64_MAX;
 
     /* A single seed runs in this process, so that gdb works. */
     if (options.one_seed) {
-        sim_catch_signals();
         seed_run_and_count(options.first_seed);
         return 0;
     }
