@@ -135,7 +135,7 @@ machines = {}
 prelink = find_program('sdk/prelink.sh')
 prelink_args = get_option('b_lto') ? ['-flto'] + cc.get_supported_arguments('-flinker-output=nolto-rel') : []
 
-known_extensions = ['common', 'entities', 'typescript', 'etcd', 'sql']
+known_extensions = ['common', 'entities', 'typescript', 'etcd', 'sql', 'go']
 extensions = []
 foreach name : known_extensions
   if fs.is_file('extensions' / name / 'meson.build')

@@ -38,7 +38,10 @@ language_of() {
     *.rs) echo rust ;;
     *.proto) echo proto ;;
     *.ts | *.mts) echo typescript ;;
-    *) refuse "$1 is not a source file; name files that end in .c, .cpp, .cc, .rs, .ts, .proto or .a" ;;
+    *.go) echo go ;;
+    Cargo.toml | */Cargo.toml) echo cargo ;;
+    *) refuse "$1 is not a source file; name a Cargo.toml, or files that end in .c, .cpp, .cc, .go, .rs, .ts," \
+        ".proto or .a" ;;
     esac
 }
 
@@ -87,10 +90,15 @@ check_tools() {
 
 # ---- for `local --watch` ----
 
-# Write $scratch/inputs from the Makefile rules that the compilers have left, and from the list of bundle.mjs.
+# Print a line for each prerequisite of the Makefile rules in these files.
+list_prerequisites() {
+    sed -e '/^#/d; s/^[^ ][^:]*://; s/\\$//' -e 's/\\ /\t/g; s/\\#/#/g' "$@" | tr ' \t' '\n '
+}
+
+# Write $scratch/inputs from the Makefile rules that the compilers have left, and from the list in $work/inputs.
 list_inputs() {
     {
-        cat "$work"/*.d | sed -e '/^#/d; s/^[^ ][^:]*://; s/\\$//' -e 's/\\ /\t/g; s/\\#/#/g' | tr ' \t' '\n '
+        list_prerequisites "$work"/*.d
         cat "$work/inputs"
     } 2>/dev/null | grep -vF "$work" >"$scratch/inputs" || true
 }
@@ -278,10 +286,8 @@ compile_native_cxx() {
     compile_cxx "$@"
 }
 compile_native_rust() {
-    refuse "this command builds Rust only as entities in the sandbox;" \
-        "for a managed state machine, run 'cargo build --release'" \
-        "next to a Cargo.toml like that of examples/bank/rust, and use target/release/libNAME.so"
-
+    refuse "a single .rs file is built only as entities in the sandbox;" \
+        "for a managed state machine, name its Cargo.toml, which 'lockstep machine new NAME --rust' writes"
 }
 compile_native_archive() {
     ar t "$1" >/dev/null || refuse "$1 is not a static library; create it with: ar rcs $1 OBJECT..."
@@ -312,6 +318,35 @@ link_native() {
         -Wl,--as-needed $flags $libraries -lm
 }
 
+# ---- a Cargo project ----
+
+# build_cargo MANIFEST
+build_cargo() {
+    [ $# = 1 ] || refuse "name only Cargo.toml; the project lists its own sources and .proto files"
+    command -v cargo >/dev/null || refuse "the command cargo is missing; install it with: sudo apt install cargo"
+    cd "$(dirname "$1")" # cargo reads its configuration from the current directory
+
+    # A failed build lists no inputs.
+    find "$PWD" \( -name target -o -name '.?*' \) ! -path "$PWD" -prune -o \( -name '*.rs' -o -name '*.proto' \) -print \
+        >>"$work/inputs"
+
+    # The crate links this binary's runtime. cargo would rebuild the crate if the library's path or time changed.
+    cargo metadata --no-deps --format-version 1 >"$work/metadata.json"
+    library=$(sed 's/.*"target_directory":"\([^"]*\)".*/\1/' "$work/metadata.json")/lockstep/liblockstep-machine.a
+    install -CD -m 644 "$work/sdk/liblockstep-machine.a" "$library"
+
+    LOCKSTEP_LIBDIR=${library%/*} cargo build --release --lib --message-format json-render-diagnostics $flags \
+        >"$work/artifacts.json"
+    plugin=$(sed -n '/"crate_types":[^]]*"cdylib"/ s/.*"\([^"]*\.so\)".*/\1/p' "$work/artifacts.json" | tail -n 1)
+    [ -n "$plugin" ] || refuse "$1 builds no plugin;" 'add crate-type = ["cdylib"] to its section [lib]'
+
+    cp "$plugin" "$work/machine.so"
+    [ -z "$scratch" ] || list_cargo_inputs "${plugin%.so}.d" "$(dirname "${library%/*}")"
+}
+
+# list_cargo_inputs RULE TARGET_DIRECTORY - files that the build has generated must not cause the next build.
+list_cargo_inputs() { list_prerequisites "$1" | grep -vF "$2/" >>"$work/inputs" || true; }
+
 # ---- main ----
 
 languages=c count=100 # all objects have three digits, so *.o has the order of the sources
@@ -321,6 +356,18 @@ for source; do
     case $source in *.proto) check_proto_syntax "$source" ;; esac
 done
 case $1 in *.a) refuse "$1 is a library; name the source that defines the state machine first" ;; esac
+
+[ -z "$scratch" ] || trap list_inputs EXIT
+
+# These languages have build tools of their own.
+if uses cargo; then
+    build_cargo "$@"
+    exit
+elif uses go; then
+    load_extension go Go
+    build_go "$@"
+    exit
+fi
 
 if uses typescript; then
     load_extension typescript TypeScript
@@ -334,7 +381,6 @@ if [ "$wanted" = auto ] && grep -EIiq '\<lockstep_entities\>|\<entities! *[({]' 
     prepare_sandbox
 fi
 
-[ -z "$scratch" ] || trap list_inputs EXIT
 list_headers "$@" >"$work/headers.d"
 
 # The generated headers that the sources include tell us which protobuf library they use.

@@ -21,7 +21,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 INDEX = "docs/README.md"
 EXAMPLE = "examples/seats/seats.c"
 GUIDE = re.compile(r"(extensions/\w+/)?docs/(tutorial/)?[^/]+")
-EXTENSION = re.compile(r"extensions/(common|entities|typescript|sql|etcd)(?=/|$)|extensions(?=/README.md$)")
+EXTENSION = re.compile(r"extensions/(common|entities|typescript|sql|etcd|go)(?=/|$)|extensions(?=/README.md$)")
 
 FENCED = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"`[^`\n]*`")

@@ -505,15 +505,15 @@ class ExtendedSuites(EquippedHost):
     def test_the_weekly_workflow_and_the_help_name_every_suite_and_each_can_run(self):
         suites = self.dev("test", "long", "unknown")[1].partition("choose from:")[2].split()
         workflow = (DEV.parent / ".github/workflows/test.yml").read_text()
-        absent = [] if HAS_ETCD else ["etcd"]
+        absent = [name for name in ("etcd", "go") if not (DEV.parent / "extensions" / name).exists()]
 
-        self.assertEqual(re.search(r"suite: \[(.*)\]", workflow)[1].split(", "), suites + absent)
+        self.assertCountEqual(re.search(r"suite: \[(.*)\]", workflow)[1].split(", "), suites + absent)
         self.assertEqual(re.findall(r"(?m)^ {6}(\w+)", self.dev("help")[1]), suites)
         self.assertNotIn("command not found", self.long(CI="true"))
 
         # The workflow installs micromamba for exactly the suites that need it.
         (self.tree / "bin/micromamba").unlink()
-        candidates = {"endurance", "etcd", "packages", "platforms", "tools"}.intersection(suites)
+        candidates = {"endurance", "etcd", "go", "packages", "platforms", "tools"}.intersection(suites)
         in_need = [suite for suite in candidates if "install micromamba" in self.long(suite)]
         self.assertEqual(set(re.findall(r"matrix.suite == '(\w+)'", workflow)), {*in_need, *absent})
 

@@ -91,16 +91,20 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [seeds, soak, stalls, endurance, sanitizers, mutants, upgrade, packages, platforms, tools, core, etcd]
+        suite: [seeds, soak, stalls, endurance, sanitizers, mutants, upgrade, packages, platforms, tools, core, etcd, go]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev
     steps:
       - *git
       - *checkout
-      - if: matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'packages' || matrix.suite == 'tools'
+      - if: >-
+          matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'go' ||
+          matrix.suite == 'packages' || matrix.suite == 'tools'
         run: apt-get install -y -q --no-install-recommends bzip2 curl
-      - if: matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'packages' || matrix.suite == 'tools'
+      - if: >-
+          matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'go' ||
+          matrix.suite == 'packages' || matrix.suite == 'tools'
         uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -149,7 +149,8 @@ static int build_check_descriptors(const struct cli *cli, const char *folder)
                       why);
 }
 
-/* Check the result as a node would, and put the result into its place. */
+/* Check the result as a node would, and put the result into its place.
+ * out  NULL = name the file after the state machine */
 static int build_install(const struct cli *cli, const char *folder, const char *out)
 {
     char path[PATH_BYTES], why[PATH_BYTES + 1024];
@@ -157,7 +158,8 @@ static int build_install(const struct cli *cli, const char *folder, const char *
     snprintf(path, sizeof path, "%s/machine.so", folder);
     if (!build_describe(path, &plugin, why, sizeof why)) {
         const char *named = strstr(why, path); /* the temporary path means nothing to the user */
-        return BUILD_FAIL(cli, EXIT_USAGE, "%s%s", named != NULL ? out : "",
+        const char *shown = out != NULL ? out : cli->words[0];
+        return BUILD_FAIL(cli, EXIT_USAGE, "%s%s", named == NULL ? "" : shown,
                           named != NULL ? named + strlen(path) : why);
     }
 
@@ -174,6 +176,10 @@ static int build_install(const struct cli *cli, const char *folder, const char *
 
     snprintf(path, sizeof path, "%s/guest.wasm", folder);
     bool is_sandboxed = access(path, F_OK) == 0;
+
+    char named_out[sizeof plugin.name + sizeof ".so"];
+    snprintf(named_out, sizeof named_out, "%s.so", plugin.name);
+    if (out == NULL) out = named_out;
 
     /* Write and rename, so that a failure never leaves a partial plugin. */
     int code = EXIT_OK;
@@ -199,6 +205,7 @@ static int machine_build_run(struct cli *cli)
     ending = strrchr(out, '.');
     if (ending == NULL || strcmp(ending, ".so") != 0)
         return BUILD_FAIL(cli, EXIT_USAGE, "--out needs a name that ends in .so");
+    if (out == default_out && strcmp(name, "Cargo.toml") == 0) out = NULL;
 
     if (cluster_temporary(getenv(BUILD_SCRATCH_VARIABLE), "build", folder, sizeof folder, why) != 0)
         return BUILD_FAIL(cli, EXIT_FAILED, "%s cannot be created; set TMPDIR to another directory", folder);
@@ -233,6 +240,11 @@ const struct command command_machine_build = {
         ". lockstep's headers are part\n"
         "of this binary. A managed or plain state machine is built natively, and needs only cc or c++.\n"
         "Static libraries (.a) may follow the sources, in any order. Their symbols are bound within the result.\n"
+        "For a Cargo project, name its Cargo.toml. The output is then named after the state machine.\n"
+        WITH_GO(
+        "For Go, name one .go file of the package main, and its .proto files. The build writes their code and the\n"
+        "package lockstep into the module, and checks the source for nondeterminism. --flags go to cargo or go.\n",
+        "")
         WITH_TYPESCRIPT(
         "A state machine in TypeScript is one .ts file with its imports, and also needs Node.js and its npm project.\n",
         "")

@@ -15,8 +15,8 @@
 #include "statemachine/records/address.h"
 
 /* The flags before FLAG_CPP select a starter. */
-enum { FLAG_ENTITIES, FLAG_PLAIN, FLAG_SERVICE, FLAG_SQL, FLAG_TYPESCRIPT, FLAG_CPP };
-enum { STARTER_FILES_MAX = 5, STARTER_STEPS = 6, FILE_NAME_BYTES = 2 * LOCKSTEP_WORD_BYTES };
+enum { FLAG_ENTITIES, FLAG_GO, FLAG_PLAIN, FLAG_SERVICE, FLAG_SQL, FLAG_TYPESCRIPT, FLAG_CPP };
+enum { STARTER_FILES_MAX = 6, STARTER_STEPS = 6, FILE_NAME_BYTES = 2 * LOCKSTEP_WORD_BYTES };
 
 struct starter_step {
     const char *command, *comment;
@@ -36,7 +36,7 @@ static const struct starter_directory channel_directory = {"channel", "the gRPC 
  * templates; without them, the parser rejects its flag. */
 struct starter {
     bool flags[FLAG_CPP];
-    const char *templates[STARTER_FILES_MAX + 1]; /* ends with NULL */
+    const char *templates[STARTER_FILES_MAX + 1]; /* NAME or DIRECTORY/NAME; ends with NULL */
     const struct starter_directory *directory;    /* NULL = none */
     struct starter_step steps[STARTER_STEPS];
 };
@@ -121,6 +121,20 @@ static const struct starter starters[] = {
         },
     },
     {
+        .flags = {[FLAG_GO] = true, [FLAG_SERVICE] = true},
+        .templates = {"templates/bank.proto", "bank.go", "bank_test.go", "templates/bank.txt", "go.mod",
+                      "templates/Makefile"},
+        .directory = &channel_directory,
+        .steps = {
+            {"machine build NAME.go NAME.proto", "build NAME.so, as `make` does; do this first"},
+            {"machine run NAME.so", "open a prompt; try `Deposit {\"name\":\"ann\",\"cents\":5}`"},
+            {"machine test NAME.so NAME.txt", "check for crashes; `go test` runs the unit tests"},
+            {"machine check NAME.so", "list the methods"},
+            STEP_WATCH("NAME.go NAME.proto"),
+            {"list account", "in a second terminal: list the accounts"},
+        },
+    },
+    {
         .flags = {[FLAG_ENTITIES] = true},
         .templates = {"entities.c"},
         .steps = {
@@ -153,6 +167,7 @@ static const struct starter starters[] = {
     "use any of --plain, --service and --cpp"      \
     WITH_ENTITIES("; or --entities [--cpp]", "")   \
     WITH_SQL("; or --sql [--cpp]", "")             \
+    WITH_GO("; or --go alone", "")                 \
     WITH_TYPESCRIPT("; or --typescript alone", "")
 /* clang-format on */
 
@@ -162,7 +177,8 @@ static const struct starter *starter_find(const struct cli *cli)
     bool flags[FLAG_CPP];
     for (int flag = 0; flag < FLAG_CPP; flag++) flags[flag] = cli->values[flag] != NULL;
 
-    if (flags[FLAG_TYPESCRIPT] && cli->values[FLAG_CPP] != NULL) return NULL;
+    if ((flags[FLAG_GO] || flags[FLAG_TYPESCRIPT]) && cli->values[FLAG_CPP] != NULL) return NULL;
+    if (flags[FLAG_GO]) flags[FLAG_SERVICE] = true;
 
     for (size_t i = 0; i < sizeof starters / sizeof starters[0]; i++)
         if (memcmp(starters[i].flags, flags, sizeof flags) == 0) return &starters[i];
@@ -226,27 +242,45 @@ static int starter_write_text(const char *path, const char *text)
     return error;
 }
 
+/* Find a template by its name, or by DIRECTORY/NAME if several have that name. The template must exist. */
+static const char *starter_template_text(const char *wanted)
+{
+    for (const struct embedded_file *file = embedded_templates;; file++) {
+        char path[FILE_NAME_BYTES];
+        snprintf(path, sizeof path, "%s/%s", file->folder, file->name);
+        if (strcmp(file->name, wanted) == 0 || strcmp(path, wanted) == 0) return file->text;
+    }
+}
+
+/* The build tools look for these file names. */
+static bool starter_name_is_fixed(const char *name)
+{
+    static const char *const fixed[] = {"Makefile", "package.json", "tsconfig.json", "go.mod"};
+
+    for (size_t i = 0; i < sizeof fixed / sizeof fixed[0]; i++)
+        if (strcmp(name, fixed[i]) == 0) return true;
+    return false;
+}
+
 /* Write the file for one template. Returns 0, or an errno; `path` is set in both cases. */
 static int project_write_file(struct project *project, const char *template, char path[FILE_NAME_BYTES])
 {
-    const char *extension = strchrnul(template, '.');
+    const char *extension = template + strcspn(template, "._"); /* such as .c or _test.go */
     const char *suffix = project->is_cpp && strcmp(extension, ".c") == 0 ? "pp" : "";
     bool is_json = strcmp(extension, ".json") == 0;
 
-    /* make, npm and tsc look for fixed file names. */
-    if (is_json || strcmp(template, "Makefile") == 0)
-        snprintf(path, FILE_NAME_BYTES, "%s", template);
+    if (starter_name_is_fixed(basename(template)))
+        snprintf(path, FILE_NAME_BYTES, "%s", basename(template));
     else
         snprintf(path, FILE_NAME_BYTES, "%s%s%s", project->name, extension, suffix);
 
     char source_name[FILE_NAME_BYTES];
     snprintf(source_name, sizeof source_name, "%s%s", template, suffix);
 
-    const struct embedded_file *source = embedded_templates;
-    while (strcmp(source->name, source_name) != 0) source++;
+    const char *source = starter_template_text(source_name);
 
     /* The new file belongs to the user, so drop our licence line. JSON files have none. */
-    const char *text = is_json ? source->text : strchr(source->text, '\n') + 1;
+    const char *text = is_json ? source : strchr(source, '\n') + 1;
     return starter_write_text(path, project_expand(project, text));
 }
 
@@ -290,6 +324,12 @@ static int project_write(const struct cli *cli, struct project *project)
     if (starter->directory != NULL) {
         int error = starter_write_directory(starter->directory);
         if (error != 0) return project_fail(cli, project, starter->directory->path, error);
+    }
+
+    /* Without a module of its own, channel.go would fail `go build ./...`, and add all of gRPC to the dependencies. */
+    if (starter->flags[FLAG_GO]) {
+        int error = starter_write_text("channel/go.mod", "// Copy channel.go into your client.\nmodule channel\n");
+        if (error != 0) return project_fail(cli, project, "channel/go.mod", error);
     }
     return EXIT_OK;
 }
@@ -363,6 +403,7 @@ static int starter_run(struct cli *cli)
 static const struct cli_flag starter_flags[] = {
     [FLAG_ENTITIES] = {"entities", NULL,
                        WITH_ENTITIES("create an entity type: records with phases, messages and timers", NULL)},
+    [FLAG_GO] = {"go", NULL, WITH_GO("create a Go module with a gRPC service in NAME.go", NULL)},
     [FLAG_PLAIN] = {"plain", NULL, "create a plain state machine, with its own memory and snapshots"},
     [FLAG_SERVICE] = {"service", NULL, "give the state machine its own gRPC service, in NAME.proto"},
     [FLAG_SQL] = {"sql", NULL, WITH_SQL("create a managed state machine that keeps its data in SQLite", NULL)},
@@ -379,8 +420,7 @@ const struct command command_machine_new = {
     .name = "machine new",
     .group = HELP_GROUP_DEVELOP,
     .words = "NAME",
-    .text = WITH_TYPESCRIPT("create a C, C++ or TypeScript state machine from a template",
-                            "create a C or C++ state machine from a template"),
+    .text = "create a state machine from a template",
     .details = "By default, NAME.c is a managed state machine: you write apply(), and lockstep stores the data.\n"
                "NAME.txt is its test script. Every template runs as it is, and no file is overwritten.\n"
                "You can combine --plain, --service and --cpp freely" CPP_COMBINATIONS ".\n",

@@ -13,7 +13,9 @@
 #include "base/crc32c.h"
 
 /* What can fix a failed build. `npm install` ends by writing a file into node_modules, which changes its stamp. */
-#define SOURCE_PATTERN "@(*.@(c|cc|cpp|cxx|h|hh|hpp|inc|proto|rs|ts|mts|js|mjs)|@(package|tsconfig).json|node_modules)"
+#define SOURCE_PATTERN                                                                                                 \
+    "@(*.@(c|cc|cpp|cxx|h|hh|hpp|inc|proto|go|rs|ts|mts|js|mjs)|@(package|tsconfig).json|go.@(mod|sum)|"               \
+    "Cargo.toml|node_modules)"
 
 struct input {
     char *path;

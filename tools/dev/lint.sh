@@ -132,8 +132,9 @@ format_go() {
 }
 
 # The gRPC clients in examples/ import generated stubs, so the system tests that generate those also vet the clients.
+# The extension for Go needs a newer Go than Debian 12 has, so `./dev test long go` vets it.
 lint_go() {
-    sources '*.go' | grep -v -e ^extensions/entities/examples/go/ -e ^examples/service/ |
+    sources '*.go' | grep -v -e ^extensions/entities/examples/go/ -e ^examples/service/ -e ^extensions/go/ |
         GOCACHE=$PWD/build/go-cache on_files -n 1 go vet
 }
 

@@ -133,7 +133,7 @@ class Build(MachineCase):
                 "LOCKSTEP_ENTITIES is in an included file",
             ),
             ("one.rs", "", 2, "run 'cargo build --release'"),
-            ("one.go", "", 2, "one.go is not a source file"),
+            ("one.zig", "", 2, "one.zig is not a source file"),
         ]:
             self.assertIn(expected, self.build({name: text}, code=code))
         vector = source(result="(*(volatile __attribute__((vector_size(16))) int *)record)[turn->phase]")

@@ -1,0 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
+module determinism
+
+go 1.24

@@ -1,0 +1,69 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import "regexp"
+
+// A rule explains why some functions and variables must not be used. Their names have the form PATH.NAME, or
+// PATH.TYPE.METHOD.
+type rule struct {
+	names   *regexp.Regexp
+	problem string
+}
+
+func newRule(names, problem string) rule {
+	return rule{regexp.MustCompile("^(" + names + ")$"), problem}
+}
+
+const (
+	protobuf         = `(google.golang.org|github.com/golang)/protobuf/`
+	mapOrderProblem  = "visits a map in random order; use slices.Sorted(maps.Keys(m))"
+	schedulerProblem = "depends on the scheduler; do the work in the handler, or add a job"
+)
+
+// The first rule that matches applies. An empty problem makes an exception from the later rules.
+var rules = []rule{
+	newRule(`time\.(Now|Since|Until)|`+protobuf+`(types/known/timestamppb.Now|ptypes.TimestampNow)`,
+		"reads this host's clock; use the Now method of the transaction or view"),
+	newRule(`time\.(Sleep|After|AfterFunc|Tick|NewTimer|NewTicker)|context\.With(Timeout|Deadline)(Cause)?`,
+		"waits for this host's clock; use SetTimer"),
+	newRule(`time\.LoadLocation`,
+		"reads this host's time zones; embed a zone, and use time.LoadLocationFromTZData"),
+
+	// A generator with a seed from the state or the request is deterministic.
+	newRule(`math/rand(/v2)?\.(New\w*|\w+\.\w+)`, ""),
+	newRule(`(math/rand(/v2)?|crypto/rand)\.\w+|hash/maphash\.(MakeSeed|Hash\.Sum\w*)|`+
+		`github.com/google/uuid\.New(String|Random|UUID|V[67])?`,
+		"differs on each replica; use a counter, or let the client send the value"),
+
+	newRule(`os\.(Err\w+|Is\w+|Expand|Stdout|Stderr|File\.Write\w*|\w+Error\.\w+)|syscall\.Errno\.\w+`, ""),
+	newRule(`(os|os/exec|os/signal|os/user|syscall|golang.org/x/sys/unix)\..*|`+
+		`io/ioutil\.(ReadFile|WriteFile|ReadDir|Temp\w+)|path/filepath\.(Abs|EvalSymlinks|Glob|Walk\w*)|`+
+		`runtime\.(Num\w+|GOMAXPROCS|ReadMemStats|Stack)|runtime/debug\.Stack`,
+		"depends on this host; keep the data in the state, or add a job"),
+	newRule(`net\.((Dial|Listen|Lookup|Resolve|Interface)\w*|(Dialer|ListenConfig|Resolver)\.\w+)|`+
+		`net/http\.((Client\.)?(Do|Get|Head|Post\w*)|(Server\.)?ListenAndServe\w*)|database/sql\.Open\w*|`+
+		`google.golang.org/grpc\.(Dial\w*|NewClient)`,
+		"uses the network; add a job, and let a worker make the call"),
+
+	newRule(`sync\.WaitGroup\.Go|golang.org/x/sync/errgroup\.Group\.\w*Go`, schedulerProblem),
+	newRule(`(golang.org/x/exp/)?maps\.(All|Keys|Values)|reflect\.Value\.Map(Keys|Range)|sync\.Map\.Range`,
+		mapOrderProblem),
+
+	newRule(protobuf+`proto\.Marshal`, "writes map fields in random order; use lockstep.Marshal"),
+	newRule(protobuf+`types/known/anypb\.(New|Any\.MarshalFrom)`,
+		"writes map fields in random order; use anypb.MarshalFrom with the option Deterministic"),
+
+	newRule(`math\.(Exp\w*|Log|Log10|Log1p|Log2|Pow|Cbrt|Hypot|A?(?i:sin|cos|tan)h?|Atan2|Sincos|Erf\w*|Gamma|Lgamma|[JY][01n])`,
+		"rounds differently on different CPUs; use integers or math/big"),
+}
+
+// problemOf returns "" if the name is harmless.
+func problemOf(name string) string {
+	for _, rule := range rules {
+		if rule.names.MatchString(name) {
+			return rule.problem
+		}
+	}
+	return ""
+}

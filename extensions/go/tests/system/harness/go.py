@@ -1,0 +1,114 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The current Go from conda-forge, with Debian's Go libraries. `python3 -m harness.go` installs both.
+
+The libraries are served by a module proxy on disk, so a project gets them as a user's project would, without a network.
+Whatever Debian's versions are, the proxy offers them as the versions that the module lockstep requires."""
+
+import json
+import os
+import pathlib
+import re
+import shutil
+import zipfile
+
+from harness import conda, process, settings
+
+MODULE = settings.SOURCE / "extensions/go/lockstep"
+TOOLCHAIN = settings.BUILD / "tests/system/go"
+LIBRARIES = settings.BUILD / "tests/system/go-libraries"
+DEBIAN = pathlib.Path("/usr/share/gocode/src")
+
+# Each module, and the directory of it that is needed.
+MODULES = {
+    "github.com/golang/protobuf": "",
+    "golang.org/x/net": "",
+    "golang.org/x/sys": "",
+    "golang.org/x/text": "",
+    "google.golang.org/genproto": "googleapis/rpc",
+    "google.golang.org/grpc": "",
+    "google.golang.org/protobuf": "",
+}
+OTHER_VERSION = "v1.0.0"  # of a module that lockstep does not require
+
+BUILD_SECONDS = settings.timeout(300)  # the first build compiles the standard library
+
+GO_MOD = """module {name}
+
+go 1.24
+
+require lockstep v0.0.0
+
+replace lockstep => ./.lockstep
+
+tool google.golang.org/protobuf/cmd/protoc-gen-go
+"""
+
+
+def environment():
+    """For `go`, `make` and `lockstep`."""
+    assert (LIBRARIES / "proxy").exists(), "Go is missing; ./dev test long go installs it"
+    return {
+        "PATH": f"{TOOLCHAIN}/bin:{settings.BUILD}:{os.environ['PATH']}",
+        "CC": "cc",
+        "CGO_ENABLED": "1",
+        "GOCACHE": os.environ.get("GOCACHE", str(settings.BUILD / "go-cache")),
+        "GOFLAGS": "-modcacherw",
+        "GOMODCACHE": str(LIBRARIES / "cache"),
+        "GOPROXY": f"file://{LIBRARIES}/proxy",
+        "GOSUMDB": "off",
+        "GOTOOLCHAIN": "local",
+    }
+
+
+def build(directory, *sources, flags=""):
+    """Build in a directory of the test, and return the plugin's path. Without a go.mod, the module gets the name of the
+    directory."""
+    directory = pathlib.Path(directory)
+    if not (directory / "go.mod").exists():
+        (directory / "go.mod").write_text(GO_MOD.format(name=directory.name))
+
+    command = [settings.PROGRAM, "machine", "build", *sources, f"--flags={flags}", "-o", "json"]
+    code, out, errors = process.run(command, BUILD_SECONDS, environment(), directory)
+    assert code == 0, errors
+    return directory / json.loads(out)["file"]
+
+
+def publish(module, versions, proxy):
+    """Add a module to the proxy. Its tests are left out, because they need more modules."""
+    version = versions[module]
+    requirements = "".join(f"require {other} {versions[other]}\n" for other in versions if other != module)
+    language = re.search(r"(?m)^go .*|\Z", debian_go_mod(module))[0]
+    go_mod = f"module {module}\n{language}\n{requirements}"
+
+    directory = proxy / module / "@v"
+    directory.mkdir(parents=True)
+    (directory / "list").write_text(f"{version}\n")
+    (directory / f"{version}.info").write_text(json.dumps({"Version": version}))
+    (directory / f"{version}.mod").write_text(go_mod)
+
+    with zipfile.ZipFile(directory / f"{version}.zip", "w", strict_timestamps=False) as archive:
+        archive.writestr(f"{module}@{version}/go.mod", go_mod)
+        for file in sorted((DEBIAN / module / MODULES[module]).rglob("*")):
+            is_for_tests = file.name.endswith("_test.go") or {"testdata", "testprotos"} & set(file.parts)
+            if file.is_file() and file.name != "go.mod" and not is_for_tests:
+                archive.write(file, f"{module}@{version}/{file.relative_to(DEBIAN / module)}")
+
+
+def debian_go_mod(module):
+    path = DEBIAN / module / "go.mod"
+    return path.read_text() if path.exists() else ""
+
+
+def install_libraries():
+    required = dict(re.findall(r"(\S+) (v\d\S*)", (MODULE / "go.mod").read_text()))
+    versions = {module: required.get(module, OTHER_VERSION) for module in MODULES}
+
+    shutil.rmtree(LIBRARIES, ignore_errors=True)
+    for module in MODULES:
+        publish(module, versions, LIBRARIES / "proxy")
+
+
+if __name__ == "__main__":
+    if not TOOLCHAIN.exists():
+        conda.install(TOOLCHAIN, ["go-nocgo"])  # with the host's C compiler instead of conda's
+    install_libraries()
