@@ -7,6 +7,9 @@
  * A stray write into a key (MS5) can give two entries the same key, or leave a run unsorted. Everything here must then
  * still terminate. The totals reveal the write at the flush.
  *
+ * The first access to a huge page can take milliseconds, and hashed keys would reach all pages of a new table at once.
+ * So no table begins with more than one, and the pages of its next size are touched one by one before it grows.
+ *
  * Owns: the slots and the runs. The pairs belong to the arena.
  * Source: Knuth, TAOCP volume 3, 5.2.5 (radix sort), 5.4.1 (tournament trees) and 6.4 (linear probing); Fenwick, "A new
  * data structure for cumulative frequency tables" (1994). */
@@ -26,6 +29,9 @@ enum {
     HASHED_SLOTS_MIN = 32,
     HASHED_ENTRIES_MAX = HASHED_RUNS_MAX * HASHED_RUN_KEYS_MAX,
     DROPPED_ENTRY_BYTES = 32,
+
+    ENTRIES_PER_HUGE_PAGE = HUGE_PAGE_BYTES / sizeof(struct hashed_entry) / HASHED_SLOTS_MIN * HASHED_ENTRIES_MIN,
+    ENTRIES_PER_TOUCH = 2048,
 
     SORT_KEY_BYTES = 7,
     INSERTION_SORT_ITEMS_MAX = 32,
@@ -83,28 +89,59 @@ static bool hashed_slot_insert(struct hashed *hashed, struct hashed_entry entry,
     return false;
 }
 
-static bool hashed_grow_slots(struct hashed *hashed, uint32_t count)
+/* The capacity after the next growth, which at least doubles it. */
+static uint32_t hashed_next_capacity(const struct hashed *hashed)
+{
+    const bool is_first = hashed->entry_capacity == 0;
+    const uint32_t wanted = is_first ? MIN(hashed->expected_count, ENTRIES_PER_HUGE_PAGE) : hashed->expected_count;
+
+    uint32_t capacity = MAX(2 * hashed->entry_capacity, HASHED_ENTRIES_MIN);
+    while (capacity < wanted) capacity *= 2;
+    return capacity;
+}
+
+static size_t hashed_next_slots_bytes(const struct hashed *hashed)
+{
+    return (size_t)hashed_next_capacity(hashed) / HASHED_ENTRIES_MIN * HASHED_SLOTS_MIN * sizeof *hashed->slots;
+}
+
+static bool hashed_allocate_next_slots(struct hashed *hashed)
+{
+    if (hashed->next_slots == NULL) hashed->next_slots = huge_pages_allocate(hashed_next_slots_bytes(hashed));
+    return hashed->next_slots != NULL;
+}
+
+/* Touch one huge page of the next slots, if the table is about to grow. Page 0 comes last. */
+static void hashed_prepare_growth(struct hashed *hashed)
+{
+    const size_t page = (hashed->entry_capacity - hashed->entry_count - 1) / ENTRIES_PER_TOUCH;
+    if (page >= hashed_next_slots_bytes(hashed) / HUGE_PAGE_BYTES || !hashed_allocate_next_slots(hashed)) return;
+
+    huge_pages_touch((uint8_t *)hashed->next_slots + page * HUGE_PAGE_BYTES);
+}
+
+static bool hashed_grow_slots(struct hashed *hashed)
 {
     struct hashed_entry *old_slots = hashed->slots;
     const uint32_t old_count = hashed->slot_count;
-    struct hashed_entry *slots = huge_pages_allocate(count * sizeof *slots);
-    if (slots == NULL) return false;
+    const uint32_t count = (uint32_t)(hashed_next_slots_bytes(hashed) / sizeof *old_slots);
+    if (!hashed_allocate_next_slots(hashed)) return false;
 
-    hashed->slots = slots;
+    hashed->slots = hashed->next_slots;
+    hashed->next_slots = NULL;
     hashed->slot_count = count;
     hashed->longest_probes = 0;
     for (uint32_t i = 0; i < old_count; i++)
         if (old_slots[i].pair != NULL) (void)hashed_slot_insert(hashed, old_slots[i], count);
 
-    huge_pages_free(old_slots, old_count * sizeof *slots);
+    huge_pages_free(old_slots, old_count * sizeof *old_slots);
     return true;
 }
 
-/* At least double the capacity. After a failure, some arrays are merely larger than necessary. */
+/* After a failure, some arrays are merely larger than necessary. */
 static bool hashed_grow(struct hashed *hashed)
 {
-    uint32_t capacity = MAX(2 * hashed->entry_capacity, HASHED_ENTRIES_MIN);
-    while (capacity < hashed->expected_count) capacity *= 2;
+    const uint32_t capacity = hashed_next_capacity(hashed);
     hashed->found = NULL;
 
     struct hashed_position *positions = realloc(hashed->positions, capacity * sizeof *positions);
@@ -116,7 +153,7 @@ static bool hashed_grow(struct hashed *hashed)
     if (items == NULL) return false;
     hashed->sort_items = items;
 
-    if (!hashed_grow_slots(hashed, capacity / HASHED_ENTRIES_MIN * HASHED_SLOTS_MIN)) return false;
+    if (!hashed_grow_slots(hashed)) return false;
     hashed->entry_capacity = capacity;
     return true;
 }
@@ -223,6 +260,7 @@ bool hashed_add(struct hashed *hashed, struct pair *pair, int8_t weight)
     if (pair->key_bytes > HASHED_KEY_BYTES_MAX) return false;
     if (hashed->run_count == HASHED_RUNS_MAX || number == HASHED_ENTRIES_MAX) return false;
     if (number == hashed->entry_capacity && !hashed_grow(hashed)) return false;
+    if (number % ENTRIES_PER_TOUCH == 0) hashed_prepare_growth(hashed);
 
     const struct hashed_entry entry = {
         .pair = pair,
@@ -552,6 +590,7 @@ void hashed_open(struct hashed *hashed, struct hashed_options options, struct pa
 void hashed_close(struct hashed *hashed)
 {
     huge_pages_free(hashed->slots, hashed->slot_count * sizeof *hashed->slots);
+    huge_pages_free(hashed->next_slots, hashed_next_slots_bytes(hashed));
     free(hashed->positions);
     free(hashed->sort_items);
 }

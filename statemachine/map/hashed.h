@@ -49,11 +49,12 @@ struct hashed {
     uint64_t idle_bytes;          /* about how much memory the vacant and the dropped entries take */
     struct hashed_options options;
     struct pair_arena *arena;
-    uint32_t expected_count; /* of entries; the first allocation has capacity for so many */
+    uint32_t expected_count; /* of entries; the table grows to this capacity in at most two steps */
 
     struct hashed_entry *slots;
-    uint32_t slot_count;     /* a power of two, or 0 */
-    uint32_t longest_probes; /* no entry needs more */
+    uint32_t slot_count;             /* a power of two, or 0 */
+    uint32_t longest_probes;         /* no entry needs more */
+    struct hashed_entry *next_slots; /* empty; NULL unless the table is about to grow */
 
     struct hashed_position *positions;
     struct hashed_sort_item *sort_items; /* reserved, so that sorting cannot fail */

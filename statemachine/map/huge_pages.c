@@ -29,6 +29,14 @@ void *huge_pages_allocate(size_t bytes)
     return memory;
 }
 
+void huge_pages_touch(void *page)
+{
+    enum { SMALLEST_PAGE_BYTES = 4096 };
+    volatile uint8_t *bytes = page;
+
+    for (size_t at = 0; at < HUGE_PAGE_BYTES; at += SMALLEST_PAGE_BYTES) bytes[at] = 0;
+}
+
 void huge_pages_free(void *memory, size_t bytes)
 {
     if (bytes % HUGE_PAGE_BYTES != 0)

@@ -12,6 +12,9 @@ enum { HUGE_PAGE_BYTES = 2 << 20 };
  * if the kernel provides them, and any other size comes from the heap. NULL = out of memory. */
 void *huge_pages_allocate(size_t bytes);
 
+/* Make the kernel provide HUGE_PAGE_BYTES of unused memory now, in pages of whatever size. */
+void huge_pages_touch(void *page);
+
 /* Takes the size of the allocation. Accepts NULL. */
 void huge_pages_free(void *memory, size_t bytes);
 

@@ -147,6 +147,48 @@ TEST(only_a_large_memtable_takes_huge_pages_and_its_flush_returns_all_memory)
     ck_assert_int_le(heap_bytes, before_bytes + 2048);
 }
 
+static size_t resident_huge_pages(void *memory, size_t bytes)
+{
+    static unsigned char are_resident[HUGE_PAGE_BYTES / 4096];
+    size_t count = 0;
+
+    for (size_t at = 0; at < bytes; at += HUGE_PAGE_BYTES) {
+        ck_assert_int_eq(mincore((uint8_t *)memory + at, HUGE_PAGE_BYTES, are_resident), 0);
+        count += are_resident[0] & 1;
+    }
+    return count;
+}
+
+TEST(a_large_hash_table_gets_its_huge_pages_one_at_a_time)
+{
+    enum { EXPECTED_KEYS = 300000, TABLE_BYTES = 4 * HUGE_PAGE_BYTES, STEP_KEYS = 1024 };
+    struct hashed *hashed = &layers->active->hashed[0];
+    hashed->expected_count = EXPECTED_KEYS;
+
+    size_t pages = 0;
+    for (uint32_t first = 0; hashed->entry_capacity < EXPECTED_KEYS; first += STEP_KEYS) {
+        ck_assert_uint_le(hashed->slot_count * sizeof *hashed->slots, HUGE_PAGE_BYTES);
+        change_keys(PUT, first, STEP_KEYS, 0);
+
+        void *table = hashed->entry_capacity < EXPECTED_KEYS ? hashed->next_slots : hashed->slots;
+        const size_t before = pages;
+        if (table != NULL) pages = resident_huge_pages(table, TABLE_BYTES);
+        ck_assert_uint_le(pages, before + 1);
+    }
+    ck_assert_uint_eq(pages, TABLE_BYTES / HUGE_PAGE_BYTES);
+}
+
+TEST(the_first_hash_table_begins_with_capacity_for_the_keys_of_the_trees)
+{
+    close_map();
+    layers = layers_open();
+    change_keys(PUT, 0, 1000, 0);
+    seal();
+
+    change_keys(PUT, 1000, 1, 0);
+    ck_assert_uint_ge(layers->active->hashed[0].entry_capacity, 1000);
+}
+
 /* Changes of each kind, a scan, and the merge that follows a dropped flush. */
 static int try_history(void)
 {
