@@ -52,9 +52,10 @@ struct sim_host {
     struct sim_process *processes;
     /* The state machine of the version with this id, for a process that starts now. The driver sets this function. */
     const struct lockstep_machine *(*load)(struct sim_host *host, const struct version_id *id);
-    uint64_t map_faults; /* processes that have exited because their map failed */
-    bool has_cold_cache; /* the state machines appear to wait for the disk */
-    bool cannot_map_log; /* the host's machines get copies of all entries */
+    uint64_t map_faults;   /* processes that have exited because their map failed */
+    bool has_cold_cache;   /* the state machines appear to wait for the disk */
+    uint64_t major_faults; /* what their processes report */
+    bool cannot_map_log;   /* the host's machines get copies of all entries */
 
     /* H9. The driver may change these at any time. */
     uint32_t interrupts_per_1000;          /* of the polls of queries */

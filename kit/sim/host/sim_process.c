@@ -284,6 +284,11 @@ static bool sim_process_waits_for_disk(struct node_process *interface)
     return ((struct sim_process *)interface)->host->has_cold_cache;
 }
 
+static uint64_t sim_process_major_faults(struct node_process *interface)
+{
+    return ((struct sim_process *)interface)->host->major_faults;
+}
+
 static void sim_process_on_close(struct node_process *interface)
 {
     struct sim_process *process = (struct sim_process *)interface, **link = &process->host->processes;
@@ -309,6 +314,7 @@ int sim_process_start(void *context, const char *directory, const struct runner_
                       .resident_bytes = sim_process_resident_bytes,
                       .allocated_bytes = sim_process_resident_bytes,
                       .waits_for_disk = sim_process_waits_for_disk,
+                      .major_faults = sim_process_major_faults,
                       .close = sim_process_on_close},
         .host = host,
         .next = host->processes,

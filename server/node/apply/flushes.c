@@ -16,20 +16,25 @@
 
 #define FLUSH_RETRY_NS  (1000 * NODE_MS) /* after a flush that did not come into force */
 #define DISK_SAMPLE_NS  (100 * NODE_MS)
+#define READ_AHEAD_NS   (10000 * NODE_MS)  /* between two passes, because the SSTables may be evicted again at once */
 #define STALL_MEMORY_NS (300000 * NODE_MS) /* spans the easier phases of compaction under a sustained load */
 #define STALL_STUCK_NS  (10000 * NODE_MS)  /* a stall that admits no command for this long no longer paces them */
 
-enum { DISK_SAMPLES = 64 }; /* the bits of disk_samples and stall_samples */
+enum { DISK_SAMPLES = 64 };           /* the bits of disk_samples and stall_samples */
+enum { BYTES_PER_FAULT = 128 << 10 }; /* a disk reads about so much in sequence in the time of one page fault */
 
 struct node_flushes {
-    uint64_t stalled_ns;      /* when the present write stall was last counted; 0 = there is none */
-    uint64_t sampled_ns;      /* when the newest sample was taken */
-    uint64_t disk_samples;    /* a bit for each recent sample: the state machine was waiting for the disk */
-    uint64_t stall_samples;   /* the same: commands were waiting for a flush */
-    raft_index sampled_index; /* the applied index at the newest sample */
-    uint64_t flowed_ns;       /* the newest sample without a stall, or with a new applied index */
-    uint64_t corrupt_id;      /* as in the storage's status */
-    bool is_inaccessible;     /* the same */
+    uint64_t stalled_ns;        /* when the present write stall was last counted; 0 = there is none */
+    uint64_t sampled_ns;        /* when the newest sample was taken */
+    uint64_t disk_samples;      /* a bit for each recent sample: the state machine was waiting for the disk */
+    uint64_t stall_samples;     /* the same: commands were waiting for a flush */
+    raft_index sampled_index;   /* the applied index at the newest sample */
+    uint64_t flowed_ns;         /* the newest sample without a stall, or with a new applied index */
+    uint64_t major_faults;      /* of the state machine's process, at the newest sample */
+    uint64_t missed_bytes;      /* BYTES_PER_FAULT for each fault since the SSTables were last read ahead */
+    uint64_t read_ahead_due_ns; /* they are not read ahead again before then */
+    uint64_t corrupt_id;        /* as in the storage's status */
+    bool is_inaccessible;       /* the same */
     uint64_t corruption_shown_until_ns;
     struct problem_text corruption;
 };
@@ -116,14 +121,30 @@ static bool flushes_see_cold_cache(const struct node_flushes *f)
     return __builtin_popcountll(f->disk_samples) > DISK_SAMPLES / 2;
 }
 
-static void flushes_sample_waits(struct apply *apply, const struct child *child)
+/* Have the SSTables read back into the page cache, once the page faults have cost as much as that will. Samples of the
+ * thread's state would miss this on a busy host, where the thread waits far longer for a CPU after each read. */
+static void flushes_count_faults(struct apply *apply, const struct child *child, uint64_t tables_bytes)
+{
+    struct node_flushes *f = apply->flushes;
+    const uint64_t faults = child->process->major_faults(child->process);
+
+    /* The count of a new process begins at zero. */
+    f->missed_bytes += (faults - MIN(f->major_faults, faults)) * BYTES_PER_FAULT;
+    f->major_faults = faults;
+    if (f->missed_bytes < tables_bytes || apply->now_ns < f->read_ahead_due_ns) return;
+
+    f->missed_bytes = 0;
+    f->read_ahead_due_ns = apply->now_ns + READ_AHEAD_NS;
+    storage_tables_cache_is_cold(apply->storage);
+}
+
+static void flushes_sample_waits(struct apply *apply, const struct child *child, const struct storage_status *status)
 {
     struct node_flushes *f = apply->flushes;
     if (apply->now_ns - f->sampled_ns < DISK_SAMPLE_NS) return;
 
     const bool may_wait = child_runs(child) && child->tables.manifest.count != 0;
     const bool waits = may_wait && child->process->waits_for_disk(child->process);
-    const bool was_cold = flushes_see_cold_cache(f);
     f->disk_samples = f->disk_samples << 1 | waits;
     f->stall_samples = f->stall_samples << 1 | child_is_stalled(child);
     f->sampled_ns = apply->now_ns;
@@ -133,7 +154,7 @@ static void flushes_sample_waits(struct apply *apply, const struct child *child)
     if (!child_is_stalled(child) || applied != f->sampled_index) f->flowed_ns = apply->now_ns;
     f->sampled_index = applied;
 
-    if (!was_cold && flushes_see_cold_cache(f)) storage_tables_cache_is_cold(apply->storage);
+    if (may_wait) flushes_count_faults(apply, child, status->tables.bytes);
 }
 
 bool node_flushes_stall_alike(const struct apply *apply, const struct report *other)
@@ -206,7 +227,7 @@ void node_flushes_step(struct apply *apply)
 
     corruption_step(apply, &status);
     flushes_count_stall(apply);
-    flushes_sample_waits(apply, child);
+    flushes_sample_waits(apply, child, &status);
     if (!child_runs(child)) return;
 
     const bool has_full_manifest = child->tables.manifest.count == MANIFEST_TABLES_MAX;

@@ -1033,13 +1033,34 @@ TEST_LOOP(evicted_tables_are_read_ahead_again_if_they_all_fit, 0, 2)
     const struct table_read_ahead *ahead = &cluster_node(cluster, 0)->storage->snapshots.ahead;
     ck_assert_uint_eq(ahead->read_bytes, 0);
 
-    host_of(0)->has_cold_cache = true;
-    cluster_run(cluster, 20 * SECOND);
+    /* No sample finds the state machine waiting for the disk, as on a busy host. */
+    host_of(0)->major_faults = 1000;
+    cluster_run(cluster, 3 * SECOND);
 
     if (_i == 0)
         ck_assert_uint_ge(ahead->read_bytes, tables_of(0).bytes);
     else
         ck_assert_uint_eq(ahead->read_bytes, 0);
+}
+
+TEST(tables_are_read_ahead_again_only_after_new_page_faults_and_not_continuously)
+{
+    begin_on_disk(1);
+    node_host_set(cluster_node(cluster, 0), &(struct node_host){.memory_bytes_max = 1 << 30});
+    struct table_read_ahead *ahead = &cluster_node(cluster, 0)->storage->snapshots.ahead;
+    host_of(0)->major_faults = 1000;
+    cluster_run(cluster, 2 * SECOND);
+
+    ahead->read_bytes = 0;
+    host_of(0)->major_faults += 1000;
+    cluster_run(cluster, 2 * SECOND);
+    ck_assert_uint_eq(ahead->read_bytes, 0);
+    run_until(ahead->read_bytes >= tables_of(0).bytes, 10 * SECOND);
+
+    cluster_run(cluster, SECOND);
+    ahead->read_bytes = 0;
+    cluster_run(cluster, 12 * SECOND);
+    ck_assert_uint_eq(ahead->read_bytes, 0);
 }
 
 TEST(the_status_says_when_the_state_machine_mostly_waits_for_the_disk)
