@@ -6,15 +6,21 @@
  * runs in a forked copy of this node's state machine (H16), and is proposed only if the copy survives. A crash there
  * begins a new minute. So the client's good commands still succeed, and nobody else pays for the bad ones.
  *
+ * Rehearsals are slow, and one client is often a whole application. So they end early once enough have survived in a
+ * row. That number grows with each further skip, which has cost all clients a pause.
+ *
  *   NONE ── rehearsal_ask() ──> RUNNING ── the node answers ──> DONE ── rehearsal_ask() again ──> NONE
  *
  * Each node knows only the skipped commands that it has received itself. */
 #include <stdio.h>
+#include <sys/param.h>
 
 #include "server/api/calls/calls.h"
 #include "statemachine/runner/key_id.h"
 
 #define SUSPECT_NS (60000 * (uint64_t)API_MS)
+
+enum { SURVIVALS_AFTER_FIRST_SKIP = 100, SURVIVALS_GROWTH = 10, SURVIVALS_MAX = 1000000 };
 
 /* Also forgets the suspects whose minute is over. NULL: there is none. */
 static struct suspect *suspect_find(struct api *api, uint64_t caller, uintptr_t method)
@@ -50,14 +56,26 @@ void rehearsal_note_crash(struct api *api, const struct work *work)
 
     if (suspect == NULL) {
         char line[256];
-        snprintf(line, sizeof line,
-                 "a command of the client %s has crashed or hung the state machine, so its commands of that method are "
-                 "rehearsed until a minute after the last such fault",
-                 quota->client);
+        snprintf(
+            line, sizeof line,
+            "a command of the client %s has crashed or hung the state machine, so its next commands of that method "
+            "are rehearsed",
+            quota->client);
         api->options.log(api->options.log_context, NODE_LOG_WARN, "api", line);
         suspect = suspect_take(api);
+        *suspect = (struct suspect){quota->caller, work->method, .survivals_needed = SURVIVALS_AFTER_FIRST_SKIP};
+    } else if (!work->is_rehearsal) {
+        suspect->survivals_needed = MIN(suspect->survivals_needed * SURVIVALS_GROWTH, SURVIVALS_MAX);
     }
-    *suspect = (struct suspect){quota->caller, work->method, api_now_ns(api) + SUSPECT_NS};
+
+    suspect->until_ns = api_now_ns(api) + SUSPECT_NS;
+    suspect->survivals = 0;
+}
+
+static void rehearsal_note_survival(struct api *api, const struct work *work)
+{
+    struct suspect *suspect = suspect_find(api, work->connection->quota->caller, work->method);
+    if (suspect != NULL) suspect->survivals++;
 }
 
 static int rehearsal_begin(struct call *call, const struct node_command *command)
@@ -103,7 +121,8 @@ int rehearsal_advance(struct call *call, const struct node_command *command, boo
         return rehearsal->error;
     }
 
-    rehearsal->is_needed = suspect_find(call_api(call), call->connection->quota->caller, rehearsal->method) != NULL;
+    const struct suspect *suspect = suspect_find(call_api(call), call->connection->quota->caller, rehearsal->method);
+    rehearsal->is_needed = suspect != NULL && suspect->survivals < suspect->survivals_needed;
     if (!rehearsal->is_needed) return 0;
 
     /* The command may depend on the call's earlier ones, so its rehearsal must see their effects. */
@@ -114,6 +133,7 @@ void rehearsal_answered(struct api *api, uint32_t work, const struct reply *answ
 {
     struct call *call = api->works[work].call;
     if (answer->error == LOCKSTEP_EMACHINE) rehearsal_note_crash(api, &api->works[work]);
+    if (answer->error == 0) rehearsal_note_survival(api, &api->works[work]);
     work_free(api, work);
     if (call == NULL) return;
 

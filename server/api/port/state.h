@@ -262,6 +262,7 @@ struct api {
         uint64_t caller;
         uintptr_t method; /* as in struct rehearsal */
         uint64_t until_ns;
+        uint32_t survivals, survivals_needed; /* rehearsals since the last crash, and how many of them end the series */
     } suspects[API_SUSPECTS_MAX];
 
     /* The handlers. */

@@ -125,6 +125,30 @@ TEST(rehearsals_end_a_minute_after_the_last_crash)
     answer_command(0);
 }
 
+static void survive(unsigned count)
+{
+    for (unsigned i = 0; i < count; i++) {
+        call_count = 0;
+        send_command(paths[0]);
+        answer_rehearsal(0);
+        answer_command(0);
+    }
+}
+
+TEST(rehearsals_end_after_a_hundred_survivals_in_a_row_and_a_further_skip_needs_ten_times_as_many)
+{
+    crash(paths[0]);
+    survive(99);
+    send_command(paths[0]);
+    answer_rehearsal(LOCKSTEP_EMACHINE);
+    survive(100);
+
+    crash(paths[0]);
+    survive(1000);
+    send_command(paths[0]);
+    answer_command(0);
+}
+
 TEST(a_rehearsal_that_a_restart_has_ended_is_repeated)
 {
     crash(paths[1]);
