@@ -75,6 +75,7 @@ lib_statemachine = static_library(
   'runner/runner.c',
   'runner/service_table.c',
   'runner/prefix_filter.c',
+  'runner/session_packing.c',
   'runner/session_replies.c',
   'runner/session_state.c',
   'runner/sessions.c',

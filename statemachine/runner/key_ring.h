@@ -27,12 +27,21 @@ struct key_slot {
 };
 enum { KEY_RECORD_BYTES = 40, KEY_RECORD_BYTES_TAGGED = 44 };
 
+/* A summary of KEY_BLOCK_KEYS consecutive keys. Replicas divide the same keys into different blocks. */
+struct key_block {
+    struct lockstep_hash hash;
+    uint64_t seq_max;
+    uint32_t tag_bits; /* those that any of the tags has */
+};
+enum { KEY_BLOCK_KEYS = 256 };
+
 /* Only key_ring.c changes these members. */
 struct key_ring {
     uint32_t capacity;
     uint64_t hash_key;
     uint64_t first, end; /* the numbers of the oldest key and of the next key */
     struct key_slot *slots;
+    struct key_block *blocks;
     uint64_t *buckets, bucket_mask;
     struct lockstep_hash hash;        /* the sum of the hashes of the keys and their tags */
     uint64_t frozen_next, frozen_end; /* the numbers that are still to write */
@@ -44,7 +53,7 @@ struct key_ring {
 void *key_memory_map(size_t bytes);
 
 /* hash_key  as for sessions_open()
- * false = out of memory. Maps up to 64 bytes for each key. Closing accepts a zeroed or half-opened ring. */
+ * false = out of memory. Maps up to 65 bytes for each key. Closing accepts a zeroed or half-opened ring. */
 bool key_ring_open(struct key_ring *ring, uint32_t capacity, uint64_t hash_key);
 void key_ring_close(struct key_ring *ring);
 
@@ -62,10 +71,18 @@ static inline const struct key_slot *key_ring_at(const struct key_ring *ring, ui
 /* NULL = the ring lacks this key, both with and without a date. O(1) */
 const struct key *key_ring_find(const struct key_ring *ring, struct key_id id);
 
+/* Start loading the memory with which key_ring_find() begins. */
+void key_ring_prefetch(const struct key_ring *ring, struct key_id id);
+
 /* Append a key that the ring lacks. The ring must not be full. */
 void key_ring_push(struct key_ring *ring, const struct key *key, uint32_t tag);
 /* Remove the oldest key. The ring must not be empty. */
 void key_ring_pop(struct key_ring *ring);
+
+/* The summary of the oldest KEY_BLOCK_KEYS keys; NULL = they are fewer, or are not one block. */
+const struct key_block *key_ring_first_block(const struct key_ring *ring);
+/* Remove the keys of that block. O(1) */
+void key_ring_pop_block(struct key_ring *ring);
 
 /* Begin to write the current keys to `to`, with record_bytes for each, while the ring continues to change. Then call
  * key_ring_freeze_step() until it returns true. A step writes at most *bytes, and subtracts what it has written. */

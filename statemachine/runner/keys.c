@@ -115,6 +115,12 @@ const struct key *keys_find(const struct keys *keys, struct key_id id)
     return key != NULL ? key : key_ring_find(&keys->ordinary, id);
 }
 
+void keys_prefetch(const struct keys *keys, struct key_id id)
+{
+    key_ring_prefetch(&keys->dated, id);
+    key_ring_prefetch(&keys->ordinary, id);
+}
+
 uint64_t keys_retention_ns(const struct keys *keys)
 {
     return keys->retention_ns != 0 ? MAX(keys->retention_ns, keys->kept_ns_min) : 0;
@@ -197,23 +203,58 @@ static void keys_evict_dated(struct keys *keys)
     key_ring_pop(&keys->dated);
 }
 
+/* Whether the key with `older_count` keys before it must be evicted after those. If so, they must be evicted too. */
+static bool keys_ordinary_has_expired(const struct keys *keys, uint32_t older_count)
+{
+    if (older_count >= keys->marks.evictable_count) return false;
+
+    return key_ring_count(&keys->ordinary) - older_count > keys->keys_max ||
+           keys_have_aged(keys, &keys->ordinary, older_count, MAX(KEYS_KEPT_NS, keys->kept_ns_min));
+}
+
+static bool keys_dated_has_expired(const struct keys *keys, uint32_t older_count)
+{
+    const bool are_few = key_ring_count(&keys->dated) <= older_count + keys->keys_max / DATED_SPARE_DIVISOR;
+    const uint64_t kept_ns = are_few ? MAX(KEYS_KEPT_NS, keys->kept_ns_min) : LOCKSTEP_MILLISECONDS(KEY_DATE_BEHIND_MS);
+    return keys_have_aged(keys, &keys->dated, older_count, kept_ns);
+}
+
+/* After an idle period, all keys can expire at the same entry. These two functions evict a block of them in one step,
+ * with the same result as evicting each. false = the oldest key must be evicted alone. */
+static bool keys_evict_ordinary_block(struct keys *keys)
+{
+    const struct key_block *block = key_ring_first_block(&keys->ordinary);
+    if (block == NULL || (block->tag_bits & KEY_TAG_HAS_DATE) != 0) return false;
+    if (!keys_ordinary_has_expired(keys, KEY_BLOCK_KEYS - 1)) return false;
+
+    keys->marks.evictable_count -= KEY_BLOCK_KEYS;
+    key_ring_pop_block(&keys->ordinary);
+    return true;
+}
+
+static bool keys_evict_dated_block(struct keys *keys)
+{
+    const struct key_block *block = key_ring_first_block(&keys->dated);
+    if (block == NULL || keys->marks.rewound_count > 0) return false;
+    if (!keys_dated_has_expired(keys, KEY_BLOCK_KEYS - 1)) return false;
+
+    keys->marks.horizon_ms = MAX(keys->marks.horizon_ms, block->seq_max >> KEY_DATE_SHIFT);
+    keys->marks.evicted_ns = key_ring_at(&keys->dated, KEY_BLOCK_KEYS - 1)->key.added_ns;
+    key_ring_pop_block(&keys->dated);
+    return true;
+}
+
 void keys_pass_time(struct keys *keys, uint64_t passed_ns, uint64_t time_ns)
 {
     keys->clock_ns += passed_ns;
     if (keys_count(keys) == 0) return;
 
-    const uint64_t kept_ns = MAX(KEYS_KEPT_NS, keys->kept_ns_min);
     keys_release_ordinary(keys);
-    while (keys->marks.evictable_count > 0 &&
-           (key_ring_count(&keys->ordinary) > keys->keys_max || keys_have_aged(keys, &keys->ordinary, 0, kept_ns)))
-        keys_evict_ordinary(keys, time_ns);
+    while (keys_ordinary_has_expired(keys, 0))
+        if (!keys_evict_ordinary_block(keys)) keys_evict_ordinary(keys, time_ns);
 
-    for (;;) {
-        const bool are_few = key_ring_count(&keys->dated) <= keys->keys_max / DATED_SPARE_DIVISOR;
-        if (!keys_have_aged(keys, &keys->dated, 0, are_few ? kept_ns : LOCKSTEP_MILLISECONDS(KEY_DATE_BEHIND_MS)))
-            return;
-        keys_evict_dated(keys);
-    }
+    while (keys_dated_has_expired(keys, 0))
+        if (!keys_evict_dated_block(keys)) keys_evict_dated(keys);
 }
 
 /* A horizon in the future would reject every new key. So evicted keys with a later date are no longer recognized. */
@@ -332,6 +373,16 @@ void keys_freeze(struct keys *keys, uint8_t *to)
 bool keys_freeze_step(struct keys *keys, uint64_t *bytes)
 {
     return key_ring_freeze_step(&keys->ordinary, bytes) && key_ring_freeze_step(&keys->dated, bytes);
+}
+
+struct key_layout keys_layout_at(const uint8_t *bytes, uint64_t state_offset)
+{
+    struct keys_header header;
+    struct keys_marks marks;
+    memcpy(&header, bytes + state_offset, sizeof header);
+    memcpy(&marks, bytes + state_offset + sizeof header, sizeof marks);
+
+    return (struct key_layout){state_offset + sizeof header + sizeof marks, header.count, marks.dated_count};
 }
 
 static bool keys_read_ring(struct keys *keys, struct key_ring *ring, const uint8_t *from, uint64_t count,

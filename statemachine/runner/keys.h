@@ -27,7 +27,7 @@ struct keys;
 /* keys_max     0 to KEYS_MAX: the most dated keys, and the most ordinary keys that one client may hold
  * kept_ns_min  no younger ordinary key is forgotten, whatever the retention
  * hash_key     as for sessions_open()
- * NULL = no memory. Maps up to 192 bytes for each of keys_max. The system provides each page on first use. */
+ * NULL = no memory. Maps up to 195 bytes for each of keys_max. The system provides each page on first use. */
 struct keys *keys_open(uint32_t keys_max, uint64_t kept_ns_min, uint64_t hash_key);
 void keys_close(struct keys *keys); /* accepts NULL */
 
@@ -45,6 +45,9 @@ void keys_rewind(struct keys *keys, uint64_t time_ns);
 
 /* NULL = the table lacks this key. Valid until the table changes. O(1) */
 const struct key *keys_find(const struct keys *keys, struct key_id id);
+
+/* This key will probably be searched soon. This only affects speed. */
+void keys_prefetch(const struct keys *keys, struct key_id id);
 
 /* Decide about a key that the table lacks, and make space for it. client: the name as in a command. */
 enum key_verdict keys_admit(struct keys *keys, struct key_id id, const char *client, uint64_t time_ns);
@@ -72,6 +75,12 @@ uint64_t keys_state_bytes_max(uint32_t keys_max);
  * it returns true. A step writes at most *bytes, and subtracts what it has written. */
 void keys_freeze(struct keys *keys, uint8_t *to);
 bool keys_freeze_step(struct keys *keys, uint64_t *bytes);
+
+/* Where the keys are in such bytes of version 600: first the ordinary keys with their tags, then the dated keys. */
+struct key_layout {
+    uint64_t first_offset, ordinary_count, dated_count;
+};
+struct key_layout keys_layout_at(const uint8_t *bytes, uint64_t state_offset);
 
 /* Fill an empty table from the beginning of such bytes. Returns how many bytes were read. 0 = they are corrupt: call
  * keys_clear(). */

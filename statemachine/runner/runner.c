@@ -350,12 +350,22 @@ static void command_report_key(struct runner *runner, enum key_verdict verdict)
         key_alerts_raise(&runner->board->key_alerts, verdict, command->client, command->time_ns);
 }
 
+/* The tables of keys are much larger than the CPU cache. Load the next key's buckets while this command is applied. */
+static void command_prefetch_next_key(const struct runner *runner)
+{
+    struct entry_cursor cursor = runner->run.cursor;
+    struct command_view next;
+    if (entry_cursor_next(&cursor, &next) && session_is_key(next.header.session))
+        sessions_prefetch_key(runner->sessions, (struct key_id){next.header.session, next.header.seq});
+}
+
 /* Look the current command's idempotency key up in the session table. Returns true if the key is new and the table
  * has space for it. Otherwise *ret is the original answer or an error (E11). */
 static bool command_admit_key(struct runner *runner, struct reply *ret)
 {
     const struct lockstep_command *command = &runner->run.command;
     const struct key_id id = {command->session, command->seq};
+    command_prefetch_next_key(runner);
 
     /* Marking a command as skipped overwrites its kind. A skipped call must still be hashed like a call, or a retry
      * would look like a different request under the same key. Recognize a call by its payload, which begins with a

@@ -21,6 +21,7 @@
 
 enum {
     COPIED_ITEMS = 64,
+    FORGOTTEN_STEP_BYTES = 1 << 20,
     STATE_MAGIC = 0x53534b4c,
 };
 
@@ -206,6 +207,23 @@ void frozen_write_replies(const struct sessions *s, struct frozen_table *frozen,
     }
 }
 
+/* No client can ask for a reply before the offset `end`, so those pages go back to the system. */
+static void replies_forget(struct sessions *s, uint64_t end)
+{
+    const uintptr_t page_mask = (uintptr_t)getpagesize() - 1;
+
+    /* The range takes two iterations if it wraps around the end of the ring. */
+    while (s->first < end) {
+        uint8_t *from = reply_ring_at(s, s->first);
+        const uint64_t bytes = MIN(end - s->first, (uint64_t)(s->replies + s->limits.replies_bytes - from));
+
+        /* Release whole pages only, because the pages at either edge may hold live replies. */
+        const uint64_t skipped = -(uintptr_t)from & page_mask;
+        if (bytes > skipped) (void)madvise(from + skipped, (bytes - skipped) & ~page_mask, MADV_DONTNEED);
+        s->first += bytes;
+    }
+}
+
 bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes)
 {
     struct frozen_table *frozen = sessions->frozen;
@@ -224,24 +242,11 @@ bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes)
 
     if (!keys_freeze_step(sessions->keys, &bytes)) return false;
     frozen_write_replies(sessions, frozen, frozen->next + bytes);
+
+    /* Releasing the whole ring at the end would delay commands for milliseconds. */
+    if (frozen->reply_count == 0 && frozen->next >= sessions->first + FORGOTTEN_STEP_BYTES)
+        replies_forget(sessions, frozen->next);
     return frozen->next == frozen->end;
-}
-
-/* No client can ask for a reply before the offset `end`, so those pages go back to the system. */
-static void replies_forget(struct sessions *s, uint64_t end)
-{
-    const uintptr_t page_mask = (uintptr_t)getpagesize() - 1;
-
-    /* The range takes two iterations if it wraps around the end of the ring. */
-    while (s->first < end) {
-        uint8_t *from = reply_ring_at(s, s->first);
-        const uint64_t bytes = MIN(end - s->first, (uint64_t)(s->replies + s->limits.replies_bytes - from));
-
-        /* Release whole pages only, because the pages at either edge may hold live replies. */
-        const uint64_t skipped = -(uintptr_t)from & page_mask;
-        if (bytes > skipped) (void)madvise(from + skipped, (bytes - skipped) & ~page_mask, MADV_DONTNEED);
-        s->first += bytes;
-    }
 }
 
 uint8_t *sessions_thaw(struct sessions *sessions, uint64_t *ret_bytes)
@@ -260,6 +265,16 @@ uint8_t *sessions_thaw(struct sessions *sessions, uint64_t *ret_bytes)
     sessions_frozen_free(frozen);
     sessions->frozen = NULL;
     return bytes;
+}
+
+bool sessions_key_layout(const uint8_t *state, struct key_layout *ret)
+{
+    struct state_header header;
+    memcpy(&header, state, sizeof header);
+    if (header.version != SESSIONS_VERSION) return false;
+
+    *ret = keys_layout_at(state, sizeof header + header.count * sizeof(struct state_session));
+    return true;
 }
 
 /* Validate and insert one session from a snapshot. Sessions must arrive in the order of their last touch. */

@@ -498,6 +498,12 @@ bool sessions_judge_key(struct sessions *sessions, struct key_id id, const char 
     return false;
 }
 
+void sessions_prefetch_key(const struct sessions *sessions, struct key_id id)
+{
+    keys_prefetch(sessions->keys, id);
+    __builtin_prefetch(reply_bucket_of(sessions, id.session, id.seq), 1);
+}
+
 enum key_verdict sessions_key_verdict(const struct sessions *sessions)
 {
     return sessions->key_verdict;

@@ -93,6 +93,8 @@ bool sessions_judge(struct sessions *sessions, uint64_t session, const char *cli
  * ESKIPPED  as above */
 bool sessions_judge_key(struct sessions *sessions, struct key_id id, const char *client, const void *request,
                         size_t request_bytes, struct reply *ret);
+/* A command with this key will probably be judged next. This only affects speed. */
+void sessions_prefetch_key(const struct sessions *sessions, struct key_id id);
 /* The verdict about the key that was judged last; KEY_ADMITTED if the table had that key. */
 enum key_verdict sessions_key_verdict(const struct sessions *sessions);
 /* The answer to a command whose key is rejected. window_ns must stay valid for as long as the answer. */

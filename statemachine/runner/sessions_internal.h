@@ -248,4 +248,7 @@ void frozen_write_replies(const struct sessions *s, struct frozen_table *frozen,
 
 void sessions_frozen_free(struct frozen_table *frozen);
 
+/* Find the keys in a result of sessions_thaw(). Its replies follow them. false = it has the layout of version 0.5. */
+bool sessions_key_layout(const uint8_t *state, struct key_layout *ret);
+
 #endif

@@ -20,9 +20,10 @@
  *                sections: configuration {index u64, body} · [totals] · sessions · [memtable] · machine · end
  *   head         0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 flags u32 (enum head_flag)
  *               16 index  24 term  32 next_position  40 time_ns  48 entry crc u32
- *               52 crc u32 of configuration and sessions
+ *               52 crc u32 of configuration and unpacked sessions
  *               56 state hash  72 sessions' hash  88 reply hash: two u64 each   104 machine's name, ended with zeros
  *   totals       struct lsm_totals of the whole map
+ *   sessions     as in session_state.c; from level 600 on, packed by session_packing.c
  *   memtable     records as in storage/lsm/record.h; none if the snapshot flushes them
  *
  * Sections consist of runs, because the size of the state machine's state is not known in advance.
@@ -37,6 +38,7 @@
 #include "base/formats.h"
 #include "base/tsan.h"
 #include "statemachine/runner/internal.h"
+#include "statemachine/runner/session_packing.h"
 
 enum {
     MAGIC = 0x4e53534c, /* "LSSN" */
@@ -85,7 +87,8 @@ static uint32_t configuration_crc(const struct runner_configuration *configurati
                          configuration->count);
 }
 
-/* Choose when the next snapshot is due, given the size of the newest. */
+/* Choose when the next snapshot is due, given the size of the newest. Its sessions count with their unpacked size,
+ * because the time for freezing and restoring them depends on that. */
 static void snapshot_interval_update(struct runner *runner, uint64_t bytes)
 {
     uint64_t interval = LOG_PER_SNAPSHOT * bytes;
@@ -506,7 +509,8 @@ static const char *state_write(struct runner *runner, struct sink *sink)
     }
 
     section_begin(sink, SECTION_SESSIONS);
-    sink_write(&sink->interface, runner->frozen_sessions, runner->frozen_sessions_bytes);
+    const uint64_t packed_bytes =
+        sessions_pack(runner->frozen_sessions, runner->frozen_sessions_bytes, &sink->interface);
     section_end(sink);
 
     if (has_map) {
@@ -528,7 +532,7 @@ static const char *state_write(struct runner *runner, struct sink *sink)
     section_end(sink);
 
     section_begin(sink, SECTION_END);
-    runner->frozen_info.bytes = sink->written;
+    runner->frozen_info.bytes = sink->written - packed_bytes + runner->frozen_sessions_bytes;
     return NULL;
 }
 
@@ -579,7 +583,7 @@ struct source {
     const uint8_t *at;
     size_t left;                      /* unread bytes of the current record */
     int error;                        /* sticky: after an error, all reads fail */
-    uint64_t taken;                   /* total bytes consumed */
+    uint64_t taken;                   /* total bytes consumed, with the sessions as unpacked */
     uint32_t run_left;                /* unread bytes of the current run */
     bool ended;                       /* the run of 0 bytes was read */
     char why[CHANNEL_TEXT_BYTES_MAX]; /* the state machine's reason for an error */
@@ -771,7 +775,11 @@ static bool read_sessions(struct source *source, struct sessions *sessions, uint
         held += count;
     } while (source->error == 0 && count > 0);
 
-    if (section_close(source) && crc32c_extend(crc, bytes, held) != parts_crc) source->error = LOCKSTEP_ECORRUPT;
+    const size_t packed_bytes = held;
+    if (section_close(source)) source->error = sessions_unpack(&bytes, &held);
+    source->taken += held - packed_bytes;
+
+    if (source->error == 0 && crc32c_extend(crc, bytes, held) != parts_crc) source->error = LOCKSTEP_ECORRUPT;
     if (source->error == 0) source->error = sessions_read(sessions, bytes, held);
     free(bytes);
     return source->error == 0;

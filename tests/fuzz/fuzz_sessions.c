@@ -1,13 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fuzz_sessions.c - writes a table of sessions and keys, and reads it back (sessions_read). The first half of the input drives the
  * table, which must survive the round trip unchanged. The second half corrupts the written bytes; reading them must
- * then fail or give a working table. */
+ * then fail or give a working table. The packed form of the bytes goes through the same steps. */
 #include "statemachine/runner/sessions.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/assert.h"
+#include "base/buffer.h"
+#include "statemachine/runner/session_packing.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
@@ -56,16 +58,48 @@ static uint8_t *written(struct sessions *sessions, uint64_t *ret_bytes)
     return sessions_thaw(sessions, ret_bytes);
 }
 
-static struct sessions *opened(void)
+static void corrupt_bytes(uint8_t *state, uint64_t state_bytes, const uint8_t *bytes, size_t count)
+{
+    for (size_t i = 0; i + 2 < count; i += 3)
+        state[((uint64_t)bytes[i] << 8 | bytes[i + 1]) % state_bytes] ^= bytes[i + 2];
+}
+
+static struct buffer packed;
+
+static int packed_append(struct lockstep_writer *writer, const void *bytes, size_t count)
+{
+    (void)writer;
+    if (count > 0 && !buffer_append(&packed, bytes, count)) abort();
+    return 0;
+}
+
+/* Pack the state, apply these corruptions, and unpack it. Returns whether that gives the same state. */
+static bool survives_packing(const uint8_t *state, uint64_t state_bytes, const uint8_t *bytes, size_t count)
+{
+    buffer_open(&packed, SIZE_MAX / 4);
+    size_t copy_bytes = sessions_pack(state, state_bytes, &(struct lockstep_writer){.write = packed_append});
+    uint8_t *copy = memcpy(malloc(copy_bytes), buffer_bytes(&packed), copy_bytes);
+    buffer_close(&packed);
+
+    corrupt_bytes(copy, copy_bytes, bytes, count);
+    const bool is_same =
+        sessions_unpack(&copy, &copy_bytes) == 0 && copy_bytes == state_bytes && memcmp(copy, state, state_bytes) == 0;
+    free(copy);
+    return is_same;
+}
+
+static struct sessions *opened(uint64_t retention_ns)
 {
     struct sessions *sessions;
     if (sessions_open(&limits, 1, &sessions) != 0) abort();
+    sessions_set_key_retention(sessions, retention_ns);
     return sessions;
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
-    struct sessions *one = opened(), *copy = opened(), *corrupt = opened();
+    const uint64_t retention_ns = count % 2 * limits.expiry_ns; /* 0 selects the layout of version 0.5 */
+    struct sessions *one = opened(retention_ns), *copy = opened(retention_ns), *corrupt = opened(retention_ns);
     uint64_t state_bytes, again_bytes;
     happen(one, bytes, count / 2);
     uint8_t *state = written(one, &state_bytes);
@@ -76,8 +110,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     lk_assert(memcmp(again, state, state_bytes) == 0);
     free(again);
 
-    for (size_t i = count / 2; i + 2 < count; i += 3)
-        state[((uint64_t)bytes[i] << 8 | bytes[i + 1]) % state_bytes] ^= bytes[i + 2];
+    const bool is_restored = survives_packing(state, state_bytes, bytes, 0);
+    lk_assert(is_restored);
+    (void)survives_packing(state, state_bytes, bytes + count / 2, count - count / 2);
+
+    corrupt_bytes(state, state_bytes, bytes + count / 2, count - count / 2);
     if (sessions_read(corrupt, state, state_bytes) == 0) {
         for (uint64_t seq = 1; seq < 40; seq++) {
             struct reply answer = {0};

@@ -9,8 +9,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/buffer.h"
 #include "base/random.h"
 #include "lockstep/errors.h"
+#include "statemachine/runner/session_packing.h"
 
 #define SECOND UINT64_C(1000000000)
 #define HOUR   (3600 * SECOND)
@@ -413,6 +415,144 @@ TEST(an_upgraded_cluster_accepts_as_many_keys_as_before)
     }
 }
 
+static void check_equal_states(struct sessions *one, struct sessions *other)
+{
+    uint64_t bytes, other_bytes;
+    uint8_t *state = written(one, &bytes), *other_state = written(other, &other_bytes);
+
+    ck_assert_uint_eq(sessions_hash(one).low, sessions_hash(other).low);
+    ck_assert_uint_eq(sessions_hash(one).high, sessions_hash(other).high);
+    ck_assert_uint_eq(bytes, other_bytes);
+    ck_assert_mem_eq(state, other_state, bytes);
+    free(state);
+    free(other_state);
+}
+
+TEST(keys_that_expire_together_leave_the_same_state_as_keys_that_expire_singly) /* E6 */
+{
+    enum { KEY_COUNT = 6 * KEY_BLOCK_KEYS, GAP_NS = 1000000 };
+    const uint64_t began_ns = now_ns;
+    struct sessions *tables[2];
+
+    for (unsigned i = 0; i < 2; i++) {
+        now_ns = began_ns;
+        position = 0;
+        begin_with(KEY_COUNT, 600 * SECOND);
+
+        /* The dates are out of order. One is so far ahead that its key counts as ordinary. */
+        for (unsigned number = 0; number < KEY_COUNT; number++) {
+            char key[32];
+            snprintf(key, sizeof key, "k%u", number);
+            ck_assert_int_eq(number == 600 ? propose_dated(now_ns + 60 * SECOND, number) : propose(key), APPLIED);
+            ck_assert_int_eq(propose_dated(now_ns + (number == 300 ? 2 * SECOND : 0), number), APPLIED);
+            pass(GAP_NS);
+        }
+        tables[i] = table;
+        table = NULL;
+    }
+
+    /* Each pair of stops is within a block, and after the last key. */
+    static const uint64_t ages_ns[] = {90 * SECOND, HOUR};
+    for (unsigned stop = 0; stop < 4; stop++) {
+        const uint64_t from_ns = began_ns + ages_ns[stop / 2] + stop % 2 * SECOND;
+        for (now_ns = from_ns; now_ns < from_ns + SECOND; now_ns += GAP_NS) sessions_entry(tables[0], false, now_ns);
+
+        sessions_entry(tables[0], false, now_ns);
+        sessions_entry(tables[1], false, now_ns);
+        check_equal_states(tables[0], tables[1]);
+    }
+
+    ck_assert_uint_eq(sessions_key_count(tables[1]), 0);
+    sessions_close(tables[0]);
+    sessions_close(tables[1]);
+}
+
+/* --- packing --- */
+
+static struct buffer packed;
+
+static int packed_append(struct lockstep_writer *writer, const void *bytes, size_t count)
+{
+    (void)writer;
+    return count == 0 || buffer_append(&packed, bytes, count) ? 0 : LOCKSTEP_ENOMEM;
+}
+
+/* Returns memory from malloc(). */
+static uint8_t *pack(const uint8_t *state, uint64_t bytes, size_t *ret_bytes)
+{
+    buffer_open(&packed, SIZE_MAX / 4);
+    *ret_bytes = sessions_pack(state, bytes, &(struct lockstep_writer){.write = packed_append});
+    ck_assert_uint_eq(*ret_bytes, buffer_count(&packed));
+
+    uint8_t *copy = memcpy(malloc(*ret_bytes), buffer_bytes(&packed), *ret_bytes);
+    buffer_close(&packed);
+    return copy;
+}
+
+/* Returns the packed size. */
+static size_t check_unpacking(const uint8_t *state, uint64_t bytes)
+{
+    size_t packed_bytes;
+    uint8_t *copy = pack(state, bytes, &packed_bytes);
+    size_t copy_bytes = packed_bytes;
+
+    ck_assert_int_eq(sessions_unpack(&copy, &copy_bytes), 0);
+    ck_assert_uint_eq(copy_bytes, bytes);
+    ck_assert_mem_eq(copy, state, bytes);
+    free(copy);
+    return packed_bytes;
+}
+
+TEST_LOOP(a_packed_key_takes_18_bytes_beside_its_reply_unless_an_older_version_must_read_it, 0, 2)
+{
+    enum { KEY_COUNT = 1000, BODY_BYTES = 5, KEYS_PER_ENTRY = 20 };
+    const bool is_finalized = _i == 1;
+    limits.replies_bytes = 1 << 16;
+    begin_with(KEY_COUNT, is_finalized ? 600 * SECOND : 0);
+    for (unsigned i = 0; i < KEY_COUNT; i++) {
+        if (i % KEYS_PER_ENTRY == 0) pass(SECOND / 1000);
+        ck_assert_int_eq(propose_dated(now_ns, i), APPLIED);
+    }
+
+    uint64_t bytes;
+    uint8_t *state = written(table, &bytes);
+    const size_t packed_bytes = check_unpacking(state, bytes);
+    if (is_finalized)
+        ck_assert_uint_le(packed_bytes, KEY_COUNT * (18 + BODY_BYTES));
+    else
+        ck_assert_uint_eq(packed_bytes, bytes);
+    free(state);
+}
+
+TEST(packed_bytes_that_are_truncated_or_changed_never_give_the_same_state) /* N4 */
+{
+    begin_with(8, 600 * SECOND);
+    ck_assert_int_eq(propose("a"), APPLIED);
+    ck_assert_int_eq(propose_dated(now_ns, 0), APPLIED);
+    ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
+    ck_assert(sessions_judge(table, 1, "ann", 1, &answer));
+    sessions_answered(table, 1, 1, &(struct reply){.position = ++position});
+
+    uint64_t bytes;
+    uint8_t *state = written(table, &bytes);
+    const size_t packed_bytes = check_unpacking(state, bytes);
+
+    for (size_t i = 0; i < 2 * packed_bytes; i++) {
+        size_t count;
+        uint8_t *copy = pack(state, bytes, &count);
+        if (i < packed_bytes)
+            count = i;
+        else
+            copy[i - packed_bytes] ^= 1;
+
+        const int rc = sessions_unpack(&copy, &count);
+        ck_assert(rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EVERSION || rc == 0);
+        ck_assert(rc != 0 || count != bytes || memcmp(copy, state, bytes) != 0);
+        free(copy);
+    }
+    free(state);
+}
+
 /* Run random commands and entries on `table`. Returns a digest of the answers. */
 static uint64_t happen(struct random *random, uint64_t count)
 {
@@ -442,7 +582,7 @@ TEST_LOOP(a_replica_from_a_snapshot_that_was_written_during_commands_goes_on_ali
     begin_with(_i == 0 ? 60 : 20, _i == 0 ? 0 : 100 * SECOND);
     for (uint64_t rounds = unit_rounds(100); rounds > 0; rounds--) {
         struct random again = random;
-        uint64_t then_ns = now_ns, count = random_below(&random, 400), bytes, copy_bytes;
+        uint64_t then_ns = now_ns, count = random_below(&random, 400), bytes;
         log_position then = position;
         ck_assert_int_eq(sessions_freeze(table), 0);
         bool is_written = sessions_freeze_step(table, SESSIONS_STEP_BYTES_MIN);
@@ -450,6 +590,7 @@ TEST_LOOP(a_replica_from_a_snapshot_that_was_written_during_commands_goes_on_ali
         uint64_t digest = happen(&random, count);
         uint8_t *state = thawed(table, &bytes);
         ck_assert_uint_le(bytes, sessions_state_bytes_max(&limits));
+        (void)check_unpacking(state, bytes);
 
         struct sessions *original = table;
         table = opened(2);
@@ -458,14 +599,8 @@ TEST_LOOP(a_replica_from_a_snapshot_that_was_written_during_commands_goes_on_ali
         now_ns = then_ns;
         position = then;
         ck_assert_uint_eq(happen(&again, random_below(&again, 400)), digest);
-        ck_assert_uint_eq(sessions_hash(table).low, sessions_hash(original).low);
         ck_assert((sessions_hash(table).high == 0) == (sessions_key_count(table) == 0));
-        state = written(original, &bytes);
-        uint8_t *copy = written(table, &copy_bytes);
-        ck_assert_uint_eq(copy_bytes, bytes);
-        ck_assert_mem_eq(copy, state, bytes);
-        free(state);
-        free(copy);
+        check_equal_states(original, table);
         sessions_close(table);
         table = original;
     }
