@@ -78,6 +78,12 @@ class Benchmarks(Case):
         out = self.bench("pauses", "--states small --tries 1 --nodes 1", "--dir", self.directory)
         self.check_rows(out, "small")
 
+    @needs("entities")
+    def test_shards_compares_two_shards_with_one(self):
+        options = "--shards 1,2 --commands 1000 --rounds 1"
+        out = self.bench("shards", options, "--dir", self.directory, directory="extensions/entities/tests/bench")
+        self.check_rows(out, r"no message \| 1", r"a message \| 2")
+
     def test_snapshots_measures_a_snapshot_and_a_dry_run(self):
         out = self.bench("snapshots", "--megabytes 8 --log 1MiB --no-release", "--dir", self.directory)
         self.check_rows(out, "snapshot: longest wait, ms", "dry run: longest wait, ms")

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* meters.c - entities with a record of 24 bytes, for `./dev bench pauses`. */
+/* meters.c - entities with a record of 24 bytes, for `./dev bench pauses` and `./dev bench shards`. */
 #include "lockstep/entity.h"
 
 /* clang-format off */
 struct meter { uint64_t sum, low, high; };             LOCKSTEP_LAYOUT(meter, sum, low, high);
 struct add { uint64_t n; };                            LOCKSTEP_LAYOUT(add, n);
+struct forward { uint64_t to; };                       LOCKSTEP_LAYOUT(forward, to);
 struct spin { uint64_t rounds; };                      LOCKSTEP_LAYOUT(spin, rounds);
 LOCKSTEP_LAYOUT_EMPTY(crash);
 /* clang-format on */
@@ -16,6 +17,15 @@ static int meter_add(struct lockstep_turn *turn, void *record, const void *messa
 {
     (void)turn;
     *(uint64_t *)record += ((const struct add *)message)->n;
+    return 0;
+}
+
+static int meter_forward(struct lockstep_turn *turn, void *record, const void *message)
+{
+    const struct forward *forward = message;
+    *(uint64_t *)record += 1;
+
+    LOCKSTEP_TELL(turn, "meter", forward->to, add, .n = 1);
     return 0;
 }
 
@@ -38,6 +48,7 @@ static int meter_crash(struct lockstep_turn *turn, void *record, const void *mes
 
 static const struct lockstep_rule rules[] = {
     LOCKSTEP_ON(IDLE, add, meter_add, IDLE),
+    LOCKSTEP_ON(IDLE, forward, meter_forward, IDLE),
     LOCKSTEP_ON(IDLE, spin, meter_spin, IDLE),
     LOCKSTEP_ON(IDLE, crash, meter_crash, IDLE),
     {0},
