@@ -261,6 +261,21 @@ void guard_expire(void)
     lender_expire(guard.function);
 }
 
+/* Read a key as the runtime does to prefetch it, so that an invalid pointer crashes even in a small state. */
+static void guard_read_key(struct lockstep_bytes key)
+{
+    const volatile uint8_t *bytes = key.at;
+    if (key.count > LOCKSTEP_STATE_KEY_BYTES_MAX) return;
+
+    for (size_t i = 0; i < key.count; i++) (void)bytes[i];
+}
+
+static void guard_prefetch_keys(struct lockstep_state *state, const struct lockstep_bytes *keys, size_t count)
+{
+    (void)state;
+    for (size_t i = 0; i < count && i < LOCKSTEP_PREFETCH_KEYS_MAX; i++) guard_read_key(keys[i]);
+}
+
 /* --- wrappers around the user's handlers --- */
 
 /* Prepare for one of the user's handlers: record the handler's name for error reports, and route the functions of
@@ -283,6 +298,7 @@ static void guard_begin(struct lockstep_state *state, const char *function, bool
     guard.calls.timer_set = guard_timer_set;
     guard.calls.timer_cancel = guard_timer_cancel;
     guard.calls.job = guard_job;
+    guard.calls.prefetch = guard_prefetch_keys;
 
     state->calls = &guard.calls;
     guard_fill_stack();
@@ -320,14 +336,10 @@ static int guard_request(struct lockstep_state *state, const char *function, boo
     return returned;
 }
 
-/* Read the key as the runtime does, so that an invalid pointer crashes. */
 static void guard_prefetch_key(struct lockstep_prefetch *prefetch, struct lockstep_bytes key)
 {
-    const volatile uint8_t *bytes = key.at;
     (void)prefetch;
-    if (key.count > LOCKSTEP_STATE_KEY_BYTES_MAX) return;
-
-    for (size_t i = 0; i < key.count; i++) (void)bytes[i];
+    guard_read_key(key);
 }
 
 /* The runtime calls prefetch() only in a large state, which a test rarely has. */

@@ -97,6 +97,7 @@ pub struct lockstep_state_calls {
     pub report_backfill: unsafe extern "C" fn(*mut lockstep_state, *const c_char, u64, u64, bool),
     pub fault: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int,
     pub tables: *const c_void,
+    pub prefetch: Option<unsafe extern "C" fn(*mut lockstep_state, *const lockstep_bytes, usize)>,
 }
 
 #[repr(C)]

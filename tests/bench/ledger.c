@@ -12,6 +12,8 @@
 
 enum { REJECT_MALFORMED = 1, REJECT_DUPLICATE = 2, REJECT_OVERFLOW = 3 };
 
+enum { TRANSFER_KEYS = 5, PREFETCHED_TRANSFERS = 3 };
+
 /* The first byte of a key. */
 enum { TABLE_ACCOUNTS = 'a', TABLE_CREDITS = 'c', TABLE_DEBITS = 'd', TABLE_TRANSFERS = 't' };
 
@@ -63,6 +65,32 @@ static int ledger_book(struct lockstep_state *state, const struct ledger_transfe
     return code != 0 ? code : ledger_post(state, transfer, LEDGER_CREDIT);
 }
 
+#ifdef LOCKSTEP_PREFETCH_KEYS_MAX
+/* Name the keys of the first transfers of a command's remainder, in the order in which ledger_book() uses them. */
+static void ledger_prefetch(struct lockstep_state *state, const uint8_t *from, size_t bytes)
+{
+    struct ledger_key keys[PREFETCHED_TRANSFERS * TRANSFER_KEYS];
+    size_t count = 0;
+
+    for (size_t i = 0; i < PREFETCHED_TRANSFERS && i < bytes / sizeof(struct ledger_transfer); i++) {
+        struct ledger_transfer transfer;
+        memcpy(&transfer, from + i * sizeof transfer, sizeof transfer);
+
+        keys[count++] = ledger_key_of(TABLE_TRANSFERS, transfer.id, 0);
+        keys[count++] = ledger_key_of(TABLE_ACCOUNTS, transfer.accounts[LEDGER_DEBIT], 0);
+        keys[count++] = ledger_key_of(TABLE_DEBITS, transfer.accounts[LEDGER_DEBIT], transfer.id);
+        keys[count++] = ledger_key_of(TABLE_ACCOUNTS, transfer.accounts[LEDGER_CREDIT], 0);
+        keys[count++] = ledger_key_of(TABLE_CREDITS, transfer.accounts[LEDGER_CREDIT], transfer.id);
+    }
+
+    struct lockstep_bytes names[PREFETCHED_TRANSFERS * TRANSFER_KEYS];
+    for (size_t i = 0; i < count; i++) names[i] = BYTES_OF(keys[i]);
+    lockstep_prefetch_keys(state, names, count);
+}
+#else
+#define ledger_prefetch(state, from, bytes) ((void)0) /* version 0.5 cannot prefetch within a command */
+#endif
+
 static int ledger_book_all(struct lockstep_state *state, struct lockstep_bytes command)
 {
     struct ledger_transfer transfer;
@@ -71,7 +99,10 @@ static int ledger_book_all(struct lockstep_state *state, struct lockstep_bytes c
 
     int code = 0;
     for (size_t at = 0; code == 0 && at < command.count; at += sizeof transfer) {
-        memcpy(&transfer, (const uint8_t *)command.at + at, sizeof transfer);
+        const uint8_t *from = (const uint8_t *)command.at + at;
+        if (at % (PREFETCHED_TRANSFERS * sizeof transfer) == 0) ledger_prefetch(state, from, command.count - at);
+
+        memcpy(&transfer, from, sizeof transfer);
         code = ledger_book(state, &transfer);
     }
     return code;

@@ -111,6 +111,7 @@ static int mistaken_apply(struct lockstep_state *state, struct lockstep_bytes co
     if (lockstep_get(state, lockstep_text("mark"), &mark)) kept_mark = mark.at;
     if (makes("kept command")) kept_mark = command.at;
     if (makes("kept text")) kept_mark = lockstep_format(state, "%ld", static_mark).at;
+    if (makes("prefetch pointer")) lockstep_prefetch_keys(state, &(struct lockstep_bytes){NULL, 1}, 1);
     if (!SPOILS_CONVERT) spoil(state);
     return 0;
 }

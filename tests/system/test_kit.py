@@ -329,6 +329,7 @@ class Mistakes(KitCase):
             ("code", "crashes", "apply() has a fault: it returned 1000", 1),
             ("query code", "queries", "query() returns -1", 1),
             ("prefetch crash", "crashes", "prefetch() ended with signal 6", 1),
+            ("prefetch pointer", "crashes", "apply() ended with signal 11", 1),
             ("timer crash", "crashes", "on_timer() ended with signal 6", 2),
             ("timer refusal", "timers", "on_timer() is rejected with code 7: not now", 2),
             ("timer endless", "timers", "after 500 ticks", 3),

@@ -49,6 +49,9 @@ extern "C" {
 /* For lockstep_table(): the number of rows is unknown, because counting them would take a scan. */
 #define LOCKSTEP_UNCOUNTED UINT64_MAX
 
+/* The most keys that are prefetched together. */
+#define LOCKSTEP_PREFETCH_KEYS_MAX 16
+
 enum {
     LOCKSTEP_STATE_KEY_BYTES_MAX = 4096, /* a key has at least 1 byte */
     LOCKSTEP_STATE_VALUE_BYTES_MAX = 2 << 20,
@@ -149,6 +152,7 @@ struct lockstep_state_calls {
                             bool is_running);
     int (*fault)(struct lockstep_state *state, struct lockstep_bytes why);
     const struct lockstep_table_calls *tables;
+    void (*prefetch)(struct lockstep_state *state, const struct lockstep_bytes *keys, size_t count); /* may be NULL */
 };
 
 /* The first argument of every call; valid until the call returns. */
@@ -313,6 +317,14 @@ static inline bool lockstep_next(struct lockstep_state *state, struct lockstep_r
 static inline uint64_t lockstep_count(struct lockstep_state *state, const struct lockstep_range *range)
 {
     return state->calls->count(state, range);
+}
+
+/* Name the keys that this call will probably get, put or delete next, in that order. In a large state, lockstep loads
+ * them into the CPU cache together. This only affects speed, and the keys need not exist. Keys after the first
+ * LOCKSTEP_PREFETCH_KEYS_MAX are ignored, so use the keys before you name the next ones. */
+static inline void lockstep_prefetch_keys(struct lockstep_state *state, const struct lockstep_bytes *keys, size_t count)
+{
+    if (LOCKSTEP_HAS(state->calls, prefetch)) state->calls->prefetch(state, keys, count);
 }
 
 /* Name a key in `prefetch` of struct lockstep_managed. The key is copied, and need not exist. Keys after a command's

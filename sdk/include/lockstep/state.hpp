@@ -23,8 +23,10 @@
 
 #include <climits>
 #include <concepts>
+#include <initializer_list>
 #include <iterator>
 #include <optional>
+#include <span>
 #include <stdexcept>
 #include <string>
 #include <string_view>
@@ -268,6 +270,17 @@ public:
 
     /* Delete a key, and return whether it existed. */
     bool erase(std::string_view key) const { return lockstep_delete(state_, bytes(key)); }
+
+    /* Name the keys that you will probably use next, as with lockstep_prefetch_keys(). This only affects speed. */
+    void prefetch(std::span<const std::string_view> keys) const
+    {
+        lockstep_bytes names[LOCKSTEP_PREFETCH_KEYS_MAX] = {};
+        size_t count = 0;
+        for (; count < keys.size() && count < std::size(names); count++) names[count] = bytes(keys[count]);
+        lockstep_prefetch_keys(state_, names, count);
+    }
+
+    void prefetch(std::initializer_list<std::string_view> keys) const { prefetch(std::span(keys)); }
 
     /* Visit pairs in the order of their keys. The values are converted as by get():
      *     for (const auto &[key, bid] : state.scan<Bid>({.prefix = "bid/", .reverse = true})) ... */

@@ -470,6 +470,7 @@ static const struct lockstep_state_calls managed_calls = {
     .job = managed_job,
     .report_backfill = managed_report_backfill,
     .fault = managed_fault,
+    .prefetch = managed_prefetch_keys,
 };
 
 /* --- the beginning and the end of a call --- */

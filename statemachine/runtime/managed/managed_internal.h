@@ -270,6 +270,9 @@ int managed_restore(void *machine, struct lockstep_reader *reader);
 /* A smaller map stays in the CPU cache, where prefetching would only repeat each search. */
 enum { MANAGED_CACHED_PAIRS_MAX = 1 << 15 };
 
+/* Implements lockstep_prefetch_keys(). */
+void managed_prefetch_keys(struct lockstep_state *state, const struct lockstep_bytes *keys, size_t count);
+
 struct prefetch_batch {
     struct lockstep_batch interface; /* must be first */
     struct lockstep_batch *inner;

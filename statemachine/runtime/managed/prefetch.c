@@ -1,11 +1,27 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* prefetch.c - asks the author's prefetch() for the keys of the next commands, and announces them to the map.
+/* prefetch.c - announces keys to the map: those that a call names, and those of the next commands.
  *
- * This wraps the batch, so that a state machine without that function, or with a small state, pays nothing for each
- * command. The function gets no access to the state, and so cannot change a result.
+ * The author's prefetch() names the latter. It is called from a wrapper around the batch, so that a state machine
+ * without that function, or with a small state, pays nothing for each command. The function gets no access to the
+ * state, and so cannot change a result.
  *
  * Thread: the state machine thread. Owns: nothing. */
 #include "statemachine/runtime/managed/managed_internal.h"
+
+static_assert(LOCKSTEP_PREFETCH_KEYS_MAX == MAP_PREFETCH_KEYS_MAX, "state.h states the map's limit");
+
+void managed_prefetch_keys(struct lockstep_state *state, const struct lockstep_bytes *keys, size_t count)
+{
+    const struct managed_call *call = (struct managed_call *)(void *)state;
+    if (call->totals[MANAGED_PAIRS]->count <= MANAGED_CACHED_PAIRS_MAX) return;
+
+    struct lockstep_bytes valid[MAP_PREFETCH_KEYS_MAX];
+    size_t valid_count = 0;
+    for (size_t i = 0; i < count && i < MAP_PREFETCH_KEYS_MAX; i++)
+        if (keys[i].count > 0 && keys[i].count <= LOCKSTEP_STATE_KEY_BYTES_MAX) valid[valid_count++] = keys[i];
+
+    if (valid_count > 1) call->map->prefetch(call->map, MANAGED_PAIRS, valid, valid_count);
+}
 
 struct prefetch_keys {
     struct lockstep_prefetch interface; /* must be first: the author gets a pointer to this member */

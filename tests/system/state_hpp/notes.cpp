@@ -30,6 +30,7 @@ int PutText(lockstep::State state, const Note &note)
 int PutCount(lockstep::State state, const Note &note)
 {
     Count count;
+    state.prefetch({"n/a", std::string("absent"), ""});
     count.set_count(state.count());
     state.put(note.key(), count);
     return state.reply(count);

@@ -36,6 +36,16 @@ static void script_list(struct lockstep_state *state, struct lockstep_range rang
 }
 
 /* Steps are separated by commas, and have a verb and up to two words. */
+/* Each capital letter is a key, and any other character stands for an empty key. */
+static void script_prefetch_letters(struct lockstep_state *state, const char *letters)
+{
+    struct lockstep_bytes keys[32];
+    size_t count = 0;
+    for (; letters[count] != 0; count++)
+        keys[count] = (struct lockstep_bytes){&letters[count], !!isupper(letters[count])};
+    lockstep_prefetch_keys(state, keys, count);
+}
+
 static int script_run(struct lockstep_state *state, const char *script)
 {
     struct lockstep_bytes held = {0};
@@ -48,6 +58,7 @@ static int script_run(struct lockstep_state *state, const char *script)
         STEP("put") lockstep_put(state, a, b);
         STEP("delete")(void) lockstep_delete(state, a);
         STEP("get")(void) lockstep_get(state, a, &held);
+        STEP("prefetch") script_prefetch_letters(state, first);
         STEP("show")(void) lockstep_reply(state, held);
         STEP("spoil") * (char *)(uintptr_t)held.at ^= 1;
         STEP("list") script_list(state, (struct lockstep_range){.prefix = a});
@@ -1456,4 +1467,16 @@ TEST(a_large_state_announces_the_keys_of_whole_commands_but_never_those_of_a_sus
     apply_scripts(scripts, false);
     ck_assert_str_eq(scripted_batch.announced, "ABCDEFGHIJKL;MNOPQRSTUVWXYZAB;EFG;");
     says("list A, list E", 0, "A=B E=F ");
+}
+
+TEST(a_call_announces_the_valid_ones_of_its_first_keys_but_only_in_a_large_state)
+{
+    scripted_batch = (struct scripted_batch){0};
+    machine.host.map->prefetch = note_announcement;
+
+    says("fill 10 v, prefetch AB", 0, "");
+    ck_assert_str_eq(scripted_batch.announced, "");
+
+    says("fill 33000 v, prefetch AB, prefetch -, prefetch C-DEFGHIJKLMNOPQRS", 0, "");
+    ck_assert_str_eq(scripted_batch.announced, "AB;CDEFGHIJKLMNOPQ;");
 }
