@@ -42,32 +42,67 @@ int entity_fail_call(const struct entity_client *entities, const char *what)
     return rc;
 }
 
+int entity_take_result(struct entity_client *entities, enum pb_kind kind, const struct lockstep_result *result)
+{
+    entities->result = *result;
+    if (result->error == 0 && result->code == 0 &&
+        !pb_read_as(pb_method_of(kind)->response, result_reply(result), &entities->response))
+        entities->result = (struct lockstep_result){
+            .error = LOCKSTEP_EPROTO, .fate = result->fate, .text = "the reply is not a valid message"};
+
+    return cli_exit_of(&entities->result);
+}
+
+static struct lockstep_client *entity_client_target(const struct entity_client *entities)
+{
+    return entities->shard != NULL ? entities->shard : entities->client;
+}
+
+/* Encode a request into `bytes`, which the caller must close. Returns false if out of memory. */
+static bool entity_encode_request(const struct entity_client *entities, enum pb_kind kind, const struct pb_type *type,
+                                  const void *message, struct buffer *bytes, struct method_request *ret)
+{
+    lk_assert(type == pb_method_of(kind)->request);
+    buffer_open(bytes, SIZE_MAX / 4);
+    if (!pb_append_as(type, bytes, message)) return false;
+
+    *ret = (struct method_request){.kind = kind,
+                                   .bytes = slice_of_buffer(bytes),
+                                   .idempotency_key = entities->key,
+                                   .is_local = entities->is_local};
+    return true;
+}
+
 int entity_call(struct entity_client *entities, enum pb_kind kind, const char *what, const struct pb_type *type,
                 const void *request)
 {
-    const struct pb_method *method = pb_method_of(kind);
-    struct lockstep_result *result = &entities->result;
+    struct lockstep_result result = {.error = LOCKSTEP_ENOMEM, .text = "out of memory"};
+    struct method_request encoded;
     struct buffer bytes;
-    lk_assert(type == method->request);
 
-    buffer_open(&bytes, SIZE_MAX / 4);
-    *result = (struct lockstep_result){.error = LOCKSTEP_ENOMEM, .text = "out of memory"};
-    if (pb_append_as(type, &bytes, request))
-        (void)client_request_wait(entities->shard != NULL ? entities->shard : entities->client,
-                                  &(struct method_request){.kind = kind,
-                                                           .bytes = slice_of_buffer(&bytes),
-                                                           .idempotency_key = entities->key,
-                                                           .is_local = entities->is_local},
-                                  result);
+    if (entity_encode_request(entities, kind, type, request, &bytes, &encoded))
+        (void)client_request_wait(entity_client_target(entities), &encoded, &result);
     buffer_close(&bytes);
 
-    if (result->error == 0 && result->code == 0 &&
-        !pb_read_as(method->response, result_reply(result), &entities->response))
-        *result = (struct lockstep_result){
-            .error = LOCKSTEP_EPROTO, .fate = result->fate, .text = "the reply is not a valid message"};
-
-    int rc = cli_exit_of(result);
+    int rc = entity_take_result(entities, kind, &result);
     return rc == EXIT_OK || what == NULL ? rc : entity_fail_call(entities, what);
+}
+
+void entity_call_start(struct entity_client *entities, enum pb_kind kind, lockstep_result_callback *callback,
+                       void *context, const struct pb_type *type, const void *request)
+{
+    struct method_request encoded;
+    struct buffer bytes;
+    int rc = LOCKSTEP_ENOMEM;
+
+    if (entity_encode_request(entities, kind, type, request, &bytes, &encoded))
+        rc = client_request(entity_client_target(entities), &encoded, callback, context);
+    buffer_close(&bytes);
+    if (rc == 0) return;
+
+    const struct lockstep_result unsent = {
+        .error = rc, .fate = LOCKSTEP_NOT_APPENDED, .endpoint = "", .text = lockstep_error_text(rc)};
+    callback(context, &unsent);
 }
 
 int entity_client_read_shards(struct entity_client *entities)

@@ -39,6 +39,16 @@ bool entity_client_visit(struct entity_client *entities, uint32_t nth);
 int entity_call(struct entity_client *entities, enum pb_kind kind, const char *what, const struct pb_type *type,
                 const void *request);
 
+/* Start the same call without waiting, so that several commands can share a log entry. The callback runs exactly once,
+ * perhaps before this function returns, and should pass its result to entity_take_result(). */
+#define ENTITY_CALL_START(entities, kind, callback, context, ...)                                                      \
+    entity_call_start(entities, kind, callback, context, PB_TYPE_OF((__VA_ARGS__)), __VA_ARGS__)
+void entity_call_start(struct entity_client *entities, enum pb_kind kind, lockstep_result_callback *callback,
+                       void *context, const struct pb_type *type, const void *request);
+
+/* Make this the end of the last call, and decode its response. Both are valid as long as `result`. Writes no error. */
+int entity_take_result(struct entity_client *entities, enum pb_kind kind, const struct lockstep_result *result);
+
 /* Run `ask` or `show`: send the words ADDRESS NAME FIELD=VALUE..., and print the phase and the answer. key: may be
  * NULL. */
 int entity_ask(const struct cli *cli, enum notation_use use, const char *key);

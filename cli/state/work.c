@@ -4,7 +4,8 @@
  *
  * A *task* is a job that this worker has taken, together with the process that runs it. The job is reserved by a
  * *lease*: if the worker stops renewing it, the cluster offers the job to another worker. Each iteration of the loop
- * waits for output or signals, advances all tasks, and takes new jobs for the free slots. Calls to the cluster block.
+ * waits for output or signals, advances all tasks, and takes new jobs for the free slots. The answers and
+ * renewals of an iteration are sent together, so that they share a log entry. The loop waits for all its calls.
  *
  * The worker survives cluster outages. It resends an answer until the cluster accepts it, which is safe because only
  * the first answer counts (BG2). An idle worker only sends queries, so the log does not grow.
@@ -55,11 +56,15 @@ static const struct cli_flag flags[] = {
 
 /* A job that this worker has taken. */
 struct task {
+    struct work *work;
     struct pb_job job;
     uint64_t renew_at_ns; /* when to renew the lease */
     uint64_t started_ns;
-    unsigned refusals;           /* how often the cluster has rejected the answer */
-    char remark[FAIL_WHY_BYTES]; /* why the output is sent as a dead letter; "" = it is sent as an answer */
+    unsigned refusals;               /* how often the cluster has rejected the answer */
+    char remark[FAIL_WHY_BYTES];     /* why the output is sent as a dead letter; "" = it is sent as an answer */
+    struct pb_finish_request answer; /* while it is being sent */
+    char *answer_text;               /* NULL, or the memory to which `answer` points */
+    bool is_over;                    /* nothing is left to report, so the task can be freed */
     struct work_program program;
     char bytes[]; /* `job` points here */
 };
@@ -88,6 +93,7 @@ struct work {
     uint64_t avoided_until_ns[SHARDS_MAX]; /* a shard that does not answer must not hold up the jobs of others */
     bool has_met_fence;                    /* a fenced shard has been logged already */
     int signals_fd, interruptions, exit_code;
+    uint32_t calls_running; /* of the tasks */
     uint32_t task_count;
     struct task *tasks[WORK_PARALLEL_MAX];
 };
@@ -127,6 +133,15 @@ static bool work_check_result(struct work *work)
     return !is_unreachable;
 }
 
+/* Take the result of a task's call. Returns whether it is final; *ret_is_accepted says whether it is a success. */
+static bool work_take_result(struct work *work, enum pb_kind kind, const struct lockstep_result *result,
+                             bool *ret_is_accepted)
+{
+    work->calls_running--;
+    *ret_is_accepted = entity_take_result(work->entities, kind, result) == EXIT_OK;
+    return work_check_result(work);
+}
+
 /* --- the end of a job --- */
 
 struct task_end {
@@ -154,21 +169,21 @@ static void task_print(const struct cli *cli, const struct pb_job *job, const st
     fflush(stdout);
 }
 
-/* Tell the cluster that the program has failed, and print when the job will be retried. Returns false if the report
- * must be sent again. */
-static bool task_report_failure(struct work *work, const struct task *task)
+/* The cluster was told that the program has failed. Print when the job will be retried. */
+static void task_failure_reported(void *context, const struct lockstep_result *result)
 {
-    char why[FAIL_WHY_BYTES];
+    struct task *task = context;
+    struct work *work = task->work;
     struct task_end end = {.outcome = "failed", .answer = slice_of(""), .fields = slice_of("")};
-    snprintf(why, sizeof why, "%.*s", FAIL_WHY_BYTES - 1, task->program.failure);
+    char why[FAIL_WHY_BYTES];
+    bool is_accepted;
+    if (!work_take_result(work, KIND_FAIL, result, &is_accepted)) return;
 
-    int rc = ENTITY_CALL(
-        work->entities, KIND_FAIL, NULL,
-        &(struct pb_fail_request){slice_of(work->cli->words[0]), task->job.id, task->job.attempt, slice_of(why)});
     const uint64_t again_ms = work->entities->response.fail_response.again_ms;
-    if (!work_check_result(work)) return false;
+    snprintf(why, sizeof why, "%.*s", FAIL_WHY_BYTES - 1, task->program.failure);
+    task->is_over = true;
 
-    if (rc != EXIT_OK)
+    if (!is_accepted)
         snprintf(end.why, sizeof end.why, "%s; %.255s", why, work->entities->result.text);
     else if (again_ms == 0)
         snprintf(end.why, sizeof end.why, "%s; that was the last attempt", why);
@@ -181,7 +196,6 @@ static bool task_report_failure(struct work *work, const struct task *task)
     if (task->program.advice != NULL && work->exit_code == EXIT_OK)
         work_give_up(work, cli_fail(work->cli, EXIT_FAILED, "--exec", task->program.advice, "'%.200s' cannot be run",
                                     work->cli->values[EXEC]));
-    return true;
 }
 
 /* For a managed state machine, the output is the answer. A truncated output is sent as text and not as data, so that
@@ -235,26 +249,30 @@ static void task_print_unreported(const struct work *work, const struct task *ta
     task_print(work->cli, &task->job, &end);
 }
 
-/* Send the program's answer, and print the outcome. Returns false if the report must be sent again: unchanged after
- * an outage, or as a dead letter after a rejection. */
-static bool task_report_answer(struct work *work, struct task *task, const struct pb_finish_request *answer)
+/* Print the outcome of the program's answer. Unless the task is over, the answer is sent again: unchanged after an
+ * outage, or as a dead letter after a rejection. */
+static void task_answer_reported(void *context, const struct lockstep_result *result)
 {
-    struct entity_client *entities = work->entities;
+    struct task *task = context;
+    struct work *work = task->work;
+    const struct entity_client *entities = work->entities;
+    const struct pb_finish_request *answer = &task->answer;
     struct task_end end = {.outcome = "done"};
-    int rc = ENTITY_CALL(entities, KIND_FINISH, NULL, answer);
-    const struct slice why = entities->response.finish_response.dead_letter;
-    if (!work_check_result(work)) return false;
+    bool is_accepted;
+    if (!work_take_result(work, KIND_FINISH, result, &is_accepted)) return;
 
+    const struct slice why = entities->response.finish_response.dead_letter;
     if (entities->result.code == LOCKSTEP_ABSENT) {
         end = (struct task_end){.outcome = "late", .why = "the job had ended already"};
-    } else if (rc != EXIT_OK) {
+    } else if (!is_accepted) {
         if (task->remark[0] == 0)
             text_printable(task->remark, sizeof task->remark, entities->result.text, strlen(entities->result.text));
         task->refusals++;
-        if (task->refusals <= REFUSALS_BEFORE_SHORT) return false;
+        if (task->refusals <= REFUSALS_BEFORE_SHORT) return;
 
         task_print_unreported(work, task, "the cluster rejects the answer for this job");
-        return true;
+        task->is_over = true;
+        return;
     } else if (why.size > 0) {
         end.outcome = "dead_letter";
         snprintf(end.why, sizeof end.why, "a dead letter: %.*s", SLICE_WHOLE(why));
@@ -268,22 +286,28 @@ static bool task_report_answer(struct work *work, struct task *task, const struc
         end.fields = slice_of("");
     }
     task_print(work->cli, &task->job, &end);
-    return true;
+    task->is_over = true;
 }
 
-/* Report a program that has exited. A job with an origin belongs to an entity and is answered with a message; any
- * other job is answered with raw bytes. Returns false if the report must be sent again. */
-static bool task_report(struct work *work, struct task *task)
+/* Start to report a program that has exited. A job with an origin belongs to an entity and is answered with a message;
+ * any other job is answered with raw bytes. */
+static void task_report(struct work *work, struct task *task)
 {
-    if (task->program.failure[0] != 0) return task_report_failure(work, task);
+    const struct slice queue = slice_of(work->cli->words[0]);
+    const struct slice why = {task->program.failure, strnlen(task->program.failure, FAIL_WHY_BYTES - 1)};
+    work->calls_running++;
+    if (why.size > 0) {
+        ENTITY_CALL_START(work->entities, KIND_FAIL, task_failure_reported, task,
+                          &(struct pb_fail_request){queue, task->job.id, task->job.attempt, why});
+        return;
+    }
 
-    struct pb_finish_request answer = {.queue = slice_of(work->cli->words[0]), .id = task->job.id};
-    char *text = task->job.origin.size > 0 ? task_answer(task, &answer) : NULL;
-    if (task->job.origin.size == 0) task_answer_bytes(task, &answer);
-
-    bool is_reported = task_report_answer(work, task, &answer);
-    free(text);
-    return is_reported;
+    task->answer = (struct pb_finish_request){.queue = queue, .id = task->job.id};
+    if (task->job.origin.size > 0)
+        task->answer_text = task_answer(task, &task->answer);
+    else
+        task_answer_bytes(task, &task->answer);
+    ENTITY_CALL_START(work->entities, KIND_FINISH, task_answer_reported, task, &task->answer);
 }
 
 /* --- running jobs --- */
@@ -293,41 +317,53 @@ static uint32_t work_lease_ms(const struct work *work)
     return (uint32_t)(work->lease_ns / LOCKSTEP_MILLISECONDS(1));
 }
 
-/* Renew the lease. If it is lost, the program keeps running, because its answer may still arrive first. */
+/* If the lease is lost, the program keeps running, because its answer may still arrive first. */
+static void task_lease_renewed(void *context, const struct lockstep_result *result)
+{
+    struct task *task = context;
+    bool is_accepted;
+    if (work_take_result(task->work, KIND_RENEW, result, &is_accepted))
+        task->renew_at_ns = is_accepted ? cli_now_ns() + task->work->lease_ns / RENEWALS_PER_LEASE : UINT64_MAX;
+}
+
 static void task_renew_lease(struct work *work, struct task *task)
 {
-    int rc = ENTITY_CALL(work->entities, KIND_RENEW, NULL,
-                         &(struct pb_renew_request){slice_of(work->cli->words[0]), task->job.id, task->job.attempt,
-                                                    work_lease_ms(work)});
-    if (work_check_result(work))
-        task->renew_at_ns = rc == EXIT_OK ? cli_now_ns() + work->lease_ns / RENEWALS_PER_LEASE : UINT64_MAX;
+    const struct pb_renew_request renewal = {slice_of(work->cli->words[0]), task->job.id, task->job.attempt,
+                                             work_lease_ms(work)};
+    work->calls_running++;
+    ENTITY_CALL_START(work->entities, KIND_RENEW, task_lease_renewed, task, &renewal);
 }
 
-/* Collect the program's output, enforce --limit, and renew the lease or report the result. Without `may_call`, the
- * cluster is not contacted. Returns whether the task can be freed. */
-static bool task_advance(struct work *work, struct task *task, bool may_call)
+/* Collect the program's output, enforce --limit, and start to renew the lease or to report the result. */
+static void task_advance(struct work *work, struct task *task)
 {
     work_program_advance(&task->program);
-    if (work->is_denied) task_print_unreported(work, task, "the worker lacks a permission");
-    if (task->program.pid == 0) return work->is_denied || (may_call && task_report(work, task));
-
-    if (cli_now_ns() - task->started_ns > work->limit_ns)
-        work_program_kill(&task->program, "the program ran longer than --limit");
-    if (may_call && !work->is_denied && cli_now_ns() >= task->renew_at_ns) task_renew_lease(work, task);
-    return false;
+    if (task->program.pid == 0 && work->is_denied) {
+        task_print_unreported(work, task, "the worker lacks a permission");
+        task->is_over = true;
+    } else if (task->program.pid == 0) {
+        task_report(work, task);
+    } else {
+        if (cli_now_ns() - task->started_ns > work->limit_ns)
+            work_program_kill(&task->program, "the program ran longer than --limit");
+        if (!work->is_denied && cli_now_ns() >= task->renew_at_ns) task_renew_lease(work, task);
+    }
 }
 
-/* Once a call goes unanswered, the remaining tasks skip their calls in this round. Otherwise one timeout per task
- * would delay the handling of signals and time limits. */
+/* The calls run concurrently, so an outage delays the handling of signals and time limits by only one timeout. */
 static void work_advance_tasks(struct work *work)
 {
-    uint64_t unanswered = work->unanswered;
+    for (uint32_t i = 0; i < work->task_count; i++) task_advance(work, work->tasks[i]);
+    while (work->calls_running > 0) (void)lockstep_client_poll(work->entities->client, -1);
 
     /* Iterate backwards, because a finished task is replaced by the last one. */
     for (uint32_t i = work->task_count; i-- > 0;) {
-        if (!task_advance(work, work->tasks[i], work->unanswered <= unanswered)) continue;
+        struct task *task = work->tasks[i];
+        free(task->answer_text);
+        task->answer_text = NULL;
+        if (!task->is_over) continue;
 
-        free(work->tasks[i]);
+        free(task);
         work->tasks[i] = work->tasks[--work->task_count];
         work->poll_ns = 0;
     }
@@ -356,6 +392,7 @@ static int task_start(struct work *work, const struct pb_job *job)
 
     /* The job points into a reply that the next call overwrites. Encoding and decoding it makes a deep copy. */
     (void)pb_read(slice_between(task->bytes, pb_write(task->bytes, job)), &task->job);
+    task->work = work;
     task->started_ns = cli_now_ns();
     task->renew_at_ns = task->started_ns + work->lease_ns / RENEWALS_PER_LEASE;
 

@@ -89,12 +89,13 @@ class Work(MachineCase):
             "kill $$": ("failed", "signal 15"),
         }
         self.add_jobs("ends", *ends)
+        dead_letters = len(self.objects("dead-letters"))
 
         jobs = self.objects("work", "ends", "--exec", 'eval "$(cat)"', "--count", len(ends))
         self.assertEqual([job["outcome"] for job in jobs], [outcome for outcome, _ in ends.values()])
         for job, (_, why) in zip(jobs, ends.values()):
             self.assertIn(why, job["why"])
-        self.assertEqual(len(self.objects("dead-letters")), 2)
+        self.assertEqual(len(self.objects("dead-letters")), dead_letters + 2)
         self.assertCountEqual([job["job"] for job in self.objects("jobs", "ends")], [job["job"] for job in jobs[-2:]])
 
         self.assertIn(
@@ -139,6 +140,39 @@ class Work(MachineCase):
 
         self.assertEqual(self.output_of(worker).count("-> finished\n"), 3)
         self.assertEqual([job["state"] for job in self.objects("jobs", "signal")], ["waiting"])
+
+    def test_answers_that_are_ready_together_share_a_log_entry_and_a_bad_one_fails_alone(self):
+        self.add_jobs("together", "printf wrong", "exit 1", *["true"] * 14)
+        program = 'echo $$ >"pid-$JOB_ID"; touch "begun-$JOB_ID"; until [ -e go ]; do sleep 0.05; done; eval "$(cat)"'
+        words = [
+            "work",
+            "together",
+            "--exec",
+            program,
+            "--parallel",
+            "16",
+            "--count",
+            "16",
+            "--lease",
+            "1h",
+            "-o",
+            "json",
+        ]
+        worker = self.background(self.command(*words), cwd=self.directory)
+        self.wait(lambda: len(list(pathlib.Path(self.directory).glob("begun-*"))) == 16)
+
+        # All programs end while the worker is stopped.
+        worker.send_signal(signal.SIGSTOP)
+        self.release_jobs()
+        for file in pathlib.Path(self.directory).glob("pid-*"):
+            self.wait(lambda: ") Z " in pathlib.Path(f"/proc/{file.read_text().strip()}/stat").read_text())
+
+        [node] = self.nodes.nodes
+        index = metric(node, "commit_index")
+        worker.send_signal(signal.SIGCONT)
+        outcomes = [json.loads(line)["outcome"] for line in self.output_of(worker).splitlines()]
+        self.assertCountEqual(outcomes, ["dead_letter", "failed", *["done"] * 14])
+        self.assertLess(metric(node, "commit_index") - index, 8)
 
     def test_a_lease_is_prolonged_until_the_worker_is_ended_by_force(self):
         self.add_jobs("lease", "errand")
