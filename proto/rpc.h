@@ -48,6 +48,7 @@ enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
       RPC_STREAMING | RPC_FORWARDED)                                                                                   \
     X(RPC_QUERY, method_query, "/lockstep.v1.Lockstep/Query", PERMISSION_READ | PERMISSION_WRITE,                      \
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
+    X(RPC_BATCH, method_batch, "/lockstep.v1.Lockstep/Batch", PERMISSION_READ | PERMISSION_WRITE, RPC_STREAMING)       \
     X(RPC_WATCH, method_watch, "/lockstep.v1.Lockstep/Watch", PERMISSION_READ | PERMISSION_TAIL, RPC_STREAMING)        \
     X(RPC_ENTITY_WATCH, method_entity_watch, "/lockstep.v1.Entities/Watch", PERMISSION_READ, RPC_STREAMING)            \
     X(RPC_LOCATE, method_locate, "/lockstep.v1.Lockstep/Locate",                                                       \

@@ -21,6 +21,8 @@ CLIENT_MESSAGES = [
     "ProposeStreamResponse",
     "QueryRequest",
     "QueryResponse",
+    "BatchRequest",
+    "BatchResponse",
     "OpenSessionResponse",
     "KeepAliveRequest",
     "WatchRequest",

@@ -251,6 +251,7 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
     unidentified_open(&api->unidentified);
     TAILQ_INIT(&api->monitors);
     TAILQ_INIT(&api->waiting);
+    TAILQ_INIT(&api->call_batches);
     TAILQ_INIT(&api->watches);
     TAILQ_INIT(&api->service_calls.ready);
     TAILQ_INIT(&api->service_calls.delayed);
@@ -325,6 +326,7 @@ void api_flush(struct api *api)
     turns_serve(api);
     service_calls_serve(api);
     method_calls_serve(api);
+    call_batches_serve(api);
 
     connections_serve(api);
     backlogs_shed(api);
@@ -334,7 +336,7 @@ void api_flush(struct api *api)
 
     /* No event announces work that was left over for lack of time, so keep the loop awake. */
     const bool has_work_left = quotas_are_due(&api->quotas) || watchers_are_due(api) || method_calls_are_due(api) ||
-                               offered || !TAILQ_EMPTY(&api->service_calls.ready);
+                               offered || !TAILQ_EMPTY(&api->service_calls.ready) || !TAILQ_EMPTY(&api->call_batches);
     if (has_work_left)
         uv_idle_start(&api->busy, on_busy);
     else
@@ -377,15 +379,6 @@ bool api_has_connections(const struct api *api)
     return !LIST_EMPTY(&api->connections);
 }
 
-static void api_stop_call(struct call *call, void *unused)
-{
-    (void)unused;
-    if (turn_is_awaited(call))
-        turn_resume(call); /* a stopping node rejects what it cannot admit immediately */
-    else if (call->method->stop != NULL)
-        call->method->stop(call);
-}
-
 void api_stop(struct api *api)
 {
     if (api->stopping) return;
@@ -399,7 +392,7 @@ void api_stop(struct api *api)
 
     /* Let clients finish their calls. Streams that would never finish end in their `stop` handler. */
     for (struct connection *c = LIST_FIRST(&api->connections); c != NULL; c = LIST_NEXT(c, link)) {
-        connection_visit_calls(c, api_stop_call, NULL);
+        connection_visit_calls(c, call_stop, NULL);
         if (c->grpc != NULL) grpc_conn_drain(c->grpc);
         c->drained = true;
         connection_touch(c);

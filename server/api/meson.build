@@ -38,6 +38,7 @@ lib_api = static_library(
   'calls/work.c',
   'grpc/admin.c',
   'grpc/backup.c',
+  'grpc/call_batch.c',
   'grpc/entity_watch.c',
   'grpc/lockstep.c',
   'grpc/machine.c',

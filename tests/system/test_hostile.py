@@ -159,6 +159,7 @@ class Hostile(SharedCase):
         ]
         streams = [
             "lockstep.v1.Lockstep/ProposeStream",
+            "lockstep.v1.Lockstep/Batch",
             "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
         ]
         with Client(self.follower.client_endpoint) as follower, Client(self.leader.client_endpoint) as leader:

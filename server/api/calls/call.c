@@ -3,7 +3,7 @@
  *
  * A call is one invocation of an RPC. The router creates the call, and the method's handler ends the call with one
  * of the call_finish(), call_fail() or call_respond() functions. All of them free the struct, so the handler must
- * return without touching the call again. Responses go to the gRPC codec, or for HTTP/1.1 to the call's carrier.
+ * return without touching the call again. Responses go to the gRPC codec, or else to the call's carrier.
  *
  * Deadlines are kept in a timing wheel: a circular array with one list of calls per tick. Adding and removing a
  * deadline therefore takes constant time.
@@ -67,6 +67,8 @@ struct call *call_begin(const struct call *first, uint64_t timeout_ns)
     connection->api->call_count++;
     if (call->grpc != NULL)
         grpc_call_user_set(call->grpc, call);
+    else if (call->batched != NULL)
+        call->batched->call = call;
     else
         connection->running_call = call;
     return call;
@@ -148,6 +150,15 @@ void call_cancel(struct call *call)
     call_release(call, GRPC_CANCELLED);
 }
 
+void call_stop(struct call *call, void *unused)
+{
+    (void)unused;
+    if (turn_is_awaited(call))
+        turn_resume(call); /* a stopping node rejects what it cannot admit immediately */
+    else if (call->method->stop != NULL)
+        call->method->stop(call);
+}
+
 /* A call can begin before the node has joined its cluster, so update the id before the codec sends it. */
 static void call_update_label(const struct call *call)
 {
@@ -182,7 +193,7 @@ void call_finish_with(struct call *call, enum grpc_status status, const char *me
     if (call->grpc != NULL)
         grpc_call_finish(call->grpc, status, slice_of(message), trailers, count);
     else
-        call->carrier->finish(call->connection, status, message, trailers, count);
+        call->carrier->finish(call, status, message, trailers, count);
     call_release(call, status);
 }
 
@@ -240,8 +251,24 @@ void call_answer(struct call *call, const uint8_t *bytes, size_t n)
         call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
 }
 
+static int call_put_to_carrier(struct call *call, const struct pb_type *type, const void *response)
+{
+    struct grpc_outbox outbox = {0};
+    uint8_t *to;
+    if (call_is_full(call)) return LOCKSTEP_EFULL;
+
+    int rc = grpc_outbox_claim(&outbox, &call->connection->answers, pb_bytes_as(type, response), &to);
+    if (rc != 0) return rc;
+
+    grpc_outbox_commit(&outbox, (size_t)(pb_write_as(type, to, response) - (char *)to));
+    call_send(call, &outbox);
+    return 0;
+}
+
 int call_put_as(struct call *call, const struct pb_type *type, const void *response)
 {
+    if (call->grpc == NULL) return call_put_to_carrier(call, type, response);
+
     uint8_t *to;
     int rc = grpc_call_claim(call->grpc, pb_bytes_as(type, response), &to);
     if (rc == 0) grpc_call_commit(call->grpc, (size_t)(pb_write_as(type, to, response) - (char *)to));
@@ -256,7 +283,7 @@ void call_send(struct call *call, struct grpc_outbox *responses)
     if (call->grpc != NULL)
         grpc_call_send(call->grpc, responses);
     else
-        call->carrier->send(call->connection, responses);
+        call->carrier->send(call, responses);
     connection_touch(call->connection);
 }
 
@@ -270,7 +297,7 @@ bool call_reply(struct call *call, struct slice response)
         return true;
     }
 
-    /* For HTTP, or if the codec has no space, buffer the response in the connection's budget for answers. */
+    /* For a carrier, or if the codec has no space, buffer the response in the connection's budget for answers. */
     if (grpc_outbox_claim(&outbox, &call->connection->answers, response.size, &to) != 0) return false;
     memcpy(to, response.data, response.size);
     grpc_outbox_commit(&outbox, response.size);
@@ -280,7 +307,7 @@ bool call_reply(struct call *call, struct slice response)
 
 bool call_is_full(struct call *call)
 {
-    return call->grpc != NULL ? grpc_call_is_full(call->grpc) : call->carrier->is_full(call->connection);
+    return call->grpc != NULL ? grpc_call_is_full(call->grpc) : call->carrier->is_full(call);
 }
 
 void call_consumed(struct call *call, size_t bytes)

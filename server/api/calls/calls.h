@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* calls.h - code common to all calls: lifecycle, deadlines, permissions, requests to the node, responses and errors.
- * This layer sees a handler only as a struct method, and HTTP/1.1 only as a struct call_carrier. Thread: loop.
+ * This layer sees a handler only as a struct method, and HTTP/1.1 or a batch only as a struct call_carrier.
+ * Thread: loop.
  *
  * Terms used throughout the API server:
  * - A call is one invocation of an RPC, either unary or streaming.
  * - A method is the table of callbacks that handles one kind of call.
  * - A work is the record of a request that was submitted to the node and is not answered yet.
- * - A carrier takes the place of the gRPC codec for a call that arrived over HTTP/1.1.
+ * - A carrier takes the place of the gRPC codec for a call that arrived over HTTP/1.1, or in a Batch.
  *
  * Labels such as F5 and SV4 refer to the rules in server/api/README.md. */
 #ifndef LOCKSTEP_SERVER_API_CALLS_CALLS_H
@@ -62,11 +63,18 @@ struct rehearsal {
     uintptr_t method; /* identifies the method of a service, or else the command's kind */
 };
 
+/* The place of a call in a Batch. */
+struct batched_call {
+    struct call *carrier; /* the call of Batch */
+    struct call *call;    /* NULL: it is not open */
+};
+
 /* An open call, from call_begin() to its end. */
 struct call {
     struct connection *connection;
-    struct grpc_call *grpc;             /* NULL: the call is the connection's HTTP call */
-    const struct call_carrier *carrier; /* used instead of `grpc` for an HTTP call */
+    struct grpc_call *grpc;             /* NULL: the call is batched, or is the connection's HTTP call */
+    const struct call_carrier *carrier; /* used instead of `grpc` for those calls */
+    struct batched_call *batched;       /* NULL: the call has come alone */
     const struct method *method;
     const char *path;
 
@@ -110,6 +118,7 @@ struct call {
     union {                       /* the method's part */
         void *state;
         struct propose_stream *stream;
+        struct call_batch *call_batch;
         struct service_call *service_call;
         struct method_call *method_call;
         struct entity_watch *entity_watch;
@@ -141,20 +150,25 @@ struct method {
 RPCS(METHOD)
 #undef METHOD
 
-/* Replaces the gRPC codec for HTTP/1.1. Mirrors grpc_call_send(), grpc_call_is_full() and grpc_call_finish(). */
+/* Replaces the gRPC codec. Mirrors grpc_call_send(), grpc_call_is_full() and grpc_call_finish(). */
 struct call_carrier {
-    void (*send)(struct connection *connection, struct grpc_outbox *responses);
-    bool (*is_full)(const struct connection *connection);
-    void (*finish)(struct connection *connection, enum grpc_status status, const char *message,
-                   const struct grpc_pair *pairs, size_t pair_count);
+    void (*send)(const struct call *call, struct grpc_outbox *responses);
+    bool (*is_full)(const struct call *call);
+    void (*finish)(const struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
+                   size_t pair_count);
 
-    /* End Propose or Query with the state machine's reply as the body. */
+    /* For HTTP/1.1: end Propose or Query with the state machine's reply as the body. */
     void (*reply)(struct call *call, const struct reply *reply);
 };
 
 static inline struct api *call_api(const struct call *call)
 {
     return call->connection->api;
+}
+
+static inline bool call_is_http(const struct call *call)
+{
+    return call->grpc == NULL && call->batched == NULL;
 }
 
 static inline struct slice reply_body(const struct reply *reply)
@@ -170,7 +184,10 @@ struct call *call_begin(const struct call *first, uint64_t timeout_ns);
 /* Free a call that gRPC's codec has ended. */
 void call_cancel(struct call *call);
 
-/* Hand the method the only message of an HTTP call. May end the call. */
+/* Tell the call that the node stops. May end the call. */
+void call_stop(struct call *call, void *unused);
+
+/* Hand the method the only message of an HTTP call or a batched call. May end the call. */
 void call_take_request(struct call *call, const uint8_t *bytes, size_t n);
 void calls_expire(struct api *api, uint64_t now_ns); /* end the calls whose deadlines have passed */
 
@@ -224,7 +241,7 @@ void call_answer(struct call *call, const uint8_t *bytes, size_t n);
 /* Space for a response of this size, for grpc_call_commit(). NULL: there is no space, and the call has ended. */
 uint8_t *call_claim(struct call *call, size_t bytes);
 
-/* Queue a response of pb.h for gRPC. Fails as grpc_call_claim() does. */
+/* Queue a response of pb.h, unless the call is an HTTP call. Fails as grpc_call_claim() does. */
 #define call_put(call, ...) call_put_as(call, PB_TYPE_OF((__VA_ARGS__)), __VA_ARGS__)
 int call_put_as(struct call *call, const struct pb_type *type, const void *response);
 

@@ -246,7 +246,7 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
     if (is_overloaded) message = CALL_OVERLOADED;
 
     /* These errors are transient, but generated stubs and HTTP clients retry only after UNAVAILABLE. */
-    bool is_transient = (call->grpc == NULL || call->method->is_for_stubs) &&
+    bool is_transient = (call_is_http(call) || call->method->is_for_stubs) &&
                         (error == LOCKSTEP_EUNKNOWN || error == LOCKSTEP_ENOTLEADER);
     call_finish_with(call, is_transient ? GRPC_UNAVAILABLE : error_status(api, error), message, pairs, count);
 }

@@ -11,7 +11,13 @@ extern const struct method method_service_call, method_of_runtime;
 /* Open or reject a call. Exactly one of `grpc` and `carrier` is set. */
 void call_open(struct connection *connection, struct grpc_call *grpc, const struct call_carrier *carrier,
                const struct grpc_request *request);
+void call_open_batched(struct batched_call *batched, const struct grpc_request *request);
 extern const struct grpc_conn_ops router_ops; /* owner: the connection */
+
+/* call_batch.c */
+extern const struct call_carrier call_batch_carrier;
+void call_batch_open(struct call *call, const struct grpc_request *request);
+void call_batches_serve(struct api *api); /* send the results of the calls that have ended */
 
 /* lockstep.c */
 void query_respond(struct call *call, const struct reply *answer); /* the answer must not be an error */

@@ -75,7 +75,7 @@ static void propose_answered(struct call *call, const struct reply *outcome)
 {
     if (outcome->error != 0) {
         if (!retry_handles(call, outcome)) call_fail_reply(call, outcome, "the command");
-    } else if (call->grpc == NULL) {
+    } else if (call_is_http(call)) {
         call->carrier->reply(call, outcome);
     } else {
         const struct pb_propose_result result = outcome_result(call->connection->api, outcome, NULL);
@@ -191,7 +191,7 @@ void query_respond(struct call *call, const struct reply *answer)
 {
     const struct pb_query_response response = {reply_body(answer), answer->code, answer->index,
                                                node_cluster_id(call->connection->api->node)};
-    if (call->grpc == NULL)
+    if (call_is_http(call))
         call->carrier->reply(call, answer);
     else
         call_finish_put(call, call_put(call, &response), "too many answers wait on this connection; read them");

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* router.c - dispatches new calls to their handlers, and implements the gRPC codec's callbacks. Thread: loop.
  *
- * Every call, over gRPC or HTTP/1.1, enters through call_open() when the headers have arrived. The path selects the
+ * Every call, over gRPC or HTTP/1.1 or in a batch, is opened here when its headers have arrived. The path selects the
  * handler, and the metadata set the call's options. The call is then checked against the cluster id, the client's
  * permissions and the quotas. The callbacks at the end of this file pass later events on to the handler. */
 #include "base/text.h"
@@ -65,7 +65,8 @@ static bool call_take_key(struct call *call, struct slice text)
 {
     static_assert((int)GRPC_KEY_BYTES_MAX == KEY_TEXT_BYTES_MAX, "the codec passes every valid key on");
     if (text.data == NULL) return true;
-    if (text.size == 0 || text.size > KEY_TEXT_BYTES_MAX || call->method == &method_propose_stream) {
+    if (text.size == 0 || text.size > KEY_TEXT_BYTES_MAX || call->method == &method_propose_stream ||
+        call->method == &method_batch) {
         call_fail_key(call);
         return false;
     }
@@ -129,7 +130,7 @@ static void call_refuse(const struct call *first, enum grpc_status status, const
     if (first->grpc != NULL)
         grpc_call_finish(first->grpc, status, slice_of(why), pairs, pair_count);
     else
-        first->carrier->finish(first->connection, status, why, pairs, pair_count);
+        first->carrier->finish(first, status, why, pairs, pair_count);
 }
 
 /* Check the cluster ids that the call names: the caller's precondition (SV27, SH14), and the origin of a redirect
@@ -191,8 +192,24 @@ static struct call *call_begin_checked(const struct call *first, const struct gr
     return call;
 }
 
-void call_open(struct connection *connection, struct grpc_call *grpc, const struct call_carrier *carrier,
-               const struct grpc_request *request)
+/* Check that a batch can carry the call. Returns false if the call was rejected. */
+static bool call_check_batched(const struct call *first, const struct route *route)
+{
+    if (route->method == NULL) return true; /* it is rejected like any unknown method */
+
+    const bool is_administrative =
+        route->is_built_in && route->method != &method_propose && route->method != &method_query;
+    if (route->method == &method_service_call && route->of_service == NULL)
+        call_refuse(first, GRPC_UNAVAILABLE, "this node does not know the method yet; try again", "");
+    else if (!route->is_unary || is_administrative)
+        call_refuse(first, GRPC_INVALID_ARGUMENT, "a batch cannot carry this method; call it alone", "");
+    else
+        return true;
+    return false;
+}
+
+static void call_open_routed(struct connection *connection, struct grpc_call *grpc, const struct call_carrier *carrier,
+                             struct batched_call *batched, const struct grpc_request *request)
 {
     const struct route route = route_of(connection->api, request->path);
 
@@ -200,6 +217,7 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
     struct call first = {.connection = connection,
                          .grpc = grpc,
                          .carrier = carrier,
+                         .batched = batched,
                          .method = route.method,
                          .path = route.path,
                          .permission = route.permission,
@@ -213,21 +231,34 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
                          .may_wait = !request_has_metadata(request, "lockstep-wait", "no")};
 
     /* The RPCs of proto/rpc.h have the cluster id in their messages. A stranger does not learn it (SV27). */
-    if (!route.is_built_in && grpc != NULL && admission_permissions(connection) != 0) {
+    if (!route.is_built_in && !call_is_http(&first) && admission_permissions(connection) != 0) {
         first.names_cluster = true;
-        grpc_call_label_set(grpc, api_cluster_label(connection->api));
+        if (grpc != NULL) grpc_call_label_set(grpc, api_cluster_label(connection->api));
     }
 
-    connection->api->counters.calls++;
     if (route.of_service != NULL) first.counts = method_counts_begin_call(connection->api, route.of_service);
+    if (batched != NULL && !call_check_batched(&first, &route)) return;
 
     struct call *call = call_begin_checked(&first, request);
     if (call == NULL || !call_admit(call) || !call_take_key(call, request->idempotency_key)) return;
 
     if (request->traceparent.size > 0) call_trace_begin(call, request->traceparent);
+    if (route.method == &method_batch) call_batch_open(call, request);
     if (route.method == &method_service_call) service_call_open(call, request->path, route.of_service);
     if (route.typed != NULL && !method_call_open(call, pb_method_kind(route.typed), request->idempotency_key))
         call_fail_quota(call, QUOTA_MEMORY);
+}
+
+void call_open(struct connection *connection, struct grpc_call *grpc, const struct call_carrier *carrier,
+               const struct grpc_request *request)
+{
+    connection->api->counters.calls++;
+    call_open_routed(connection, grpc, carrier, NULL, request);
+}
+
+void call_open_batched(struct batched_call *batched, const struct grpc_request *request)
+{
+    call_open_routed(batched->carrier->connection, NULL, &call_batch_carrier, batched, request);
 }
 
 static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_request *request)

@@ -367,14 +367,16 @@ static void http_call_submit_responses(struct http_call *http_call)
 
 /* --- for the lower layers --- */
 
-static void http_call_send(struct connection *connection, struct grpc_outbox *responses)
+static void http_call_send(const struct call *call, struct grpc_outbox *responses)
 {
+    const struct connection *connection = call->connection;
     connection->http_call->has_begun = http_call_streams(connection->http_call);
     grpc_outbox_move(&connection->http_call->responses, responses);
 }
 
-static bool http_call_is_full(const struct connection *connection)
+static bool http_call_is_full(const struct call *call)
 {
+    const struct connection *connection = call->connection;
     return connection->http_call->responses.bytes >
            (connection->http_call->is_for_entities ? ENTITY_CALL_RESPONSES_BYTES : 0);
 }
@@ -461,7 +463,13 @@ void http_call_close(struct connection *connection)
 
 /* --- requests --- */
 
-static const struct call_carrier http_carrier = {http_call_send, http_call_is_full, http_call_finish, http_call_reply};
+static void http_call_ended(const struct call *call, enum grpc_status status, const char *message,
+                            const struct grpc_pair *pairs, size_t pair_count)
+{
+    http_call_finish(call->connection, status, message, pairs, pair_count);
+}
+
+static const struct call_carrier http_carrier = {http_call_send, http_call_is_full, http_call_ended, http_call_reply};
 
 struct call *http_call_call_open(struct http_call *http_call, const struct http1_request *http, const char *path)
 {

@@ -266,7 +266,8 @@ struct api {
     } suspects[API_SUSPECTS_MAX];
 
     /* The handlers. */
-    struct call_queue waiting; /* streams that wait for space in the node, the oldest first */
+    struct call_queue waiting;      /* streams that wait for space in the node, the oldest first */
+    struct call_queue call_batches; /* calls of Batch that have results to send */
     struct watchers watchers;
     struct service_calls service_calls;
     struct method_calls methods;

@@ -152,6 +152,7 @@ api_rig = static_library(
 foreach name : [
   'access',
   'backlog',
+  'call_batch',
   'calls',
   'entities',
   'http',

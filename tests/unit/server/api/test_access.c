@@ -250,6 +250,7 @@ TEST_LOOP(each_rpc_needs_exactly_its_permission_before_any_message, 0, __builtin
                                         [RPC_KEEP_ALIVE] = "write",
                                         [RPC_CLOSE_SESSION] = "write",
                                         [RPC_QUERY] = "read or write",
+                                        [RPC_BATCH] = "read or write",
                                         [RPC_WATCH] = "read or tail",
                                         [RPC_ENTITY_WATCH] = "read",
                                         [RPC_LOCATE] = "monitor or read or write or tail",
@@ -780,6 +781,29 @@ TEST_LOOP(a_permission_for_methods_allows_only_those, 0, 2 * sizeof method_reque
     if (lacks != NULL) expect_lack(call, lacks);
     ck_assert_uint_eq(lines_with("refusals.log", path), lacks != NULL);
     fake_answer(&rig.node, rig.node.asked_count, LOCKSTEP_EMACHINE);
+    rig.node.service = NULL;
+    free(service);
+}
+
+TEST(each_call_of_a_batch_needs_its_own_permission_until_it_ends) /* F5, F10 */
+{
+    struct service_table *service = serve_counter();
+    limit_ann_to(COUNTER "Add", COUNTER "Get");
+    const struct pb_batch_call calls[] = {{.method = slice_of(rpc_path(RPC_PROPOSE))},
+                                          {.method = slice_of(COUNTER "Add")},
+                                          {.method = slice_of(COUNTER "Get")}};
+    const struct client_call *batch = rig_request(client_open(&rig, 0), 0, rpc_path(RPC_BATCH),
+                                                  ENCODED((struct pb_batch_request){PB_ITEMS(calls, 3)}), 0, NULL);
+    RIG_RUN_UNTIL(&rig, batch->messages == 1);
+    ck_assert_uint_eq(rig.node.asked_count, 2);
+    ck_assert_uint_eq(lines_with("refusals.log", rpc_path(RPC_PROPOSE)), 1);
+
+    limit_ann_to(COUNTER "Add", COUNTER "Node");
+    RIG_RUN_UNTIL(&rig, batch->messages == 2);
+    ck_assert_uint_eq(lines_with("refusals.log", COUNTER "Get"), 1);
+    ck_assert(rig.node.asked[1].cancelled && batch->ends == 0);
+
+    fake_answer(&rig.node, 1, 0);
     rig.node.service = NULL;
     free(service);
 }
