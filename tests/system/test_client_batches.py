@@ -9,7 +9,8 @@ from harness.api import entities_pb2, pb
 from harness.case import main
 from harness.clients import SECONDS, Failure, behaviour, start_drivers
 from harness.cluster import STEADY
-from test_clients import DEAD, LOST, NOT_APPENDED, PENDING, ClientsCase, FakeNode, Relay, WithFakes
+from test_clients import COUNTERS, DEAD, LOST, NOT_APPENDED, PENDING, ClientsCase, FakeNode, Relay, WithFakes
+from test_machine import build
 
 DENIED = (grpc.StatusCode.PERMISSION_DENIED, NOT_APPENDED)
 RESULTS = {
@@ -21,6 +22,17 @@ RESULTS = {
     b"no-session": {"outcome": pb.OUTCOME_UNKNOWN, "status": grpc.StatusCode.NOT_FOUND.value[0]},
     b"long-reply": {"outcome": pb.OUTCOME_APPLIED, "status": grpc.StatusCode.RESOURCE_EXHAUSTED.value[0]},
 }
+EXHAUSTED = grpc.StatusCode.RESOURCE_EXHAUSTED.value[0]
+CALL_RESULTS = {
+    b"refused": {"response": pb.QueryResponse(code=7).SerializeToString()},
+    b"fault": {
+        "status": grpc.StatusCode.INTERNAL.value[0],
+        "trailers": [{"name": "lockstep-cause", "value": "machine"}],
+    },
+    b"busy": {"status": EXHAUSTED, "trailers": [{"name": "lockstep-retry-after-ms", "value": "1"}]},
+    b"too-large": {"status": EXHAUSTED},
+}
+ANSWERS = {"rejected": "reject", "oversized": "x" * 20_000}  # by the name of the job
 ASK_RESPONSES = {
     "add": {"reply": entities_pb2.AskResponse(answer='{"in_session":true}').SerializeToString()},
     "moved": {"code": 1015},
@@ -158,6 +170,84 @@ class Batches(WithFakeLeaders):
         self.wait(lambda: client.ask_together(address="a/b", messages=["add"] * 3) == [{}] * 3)
 
 
+def queries_together(client, *queries):
+    """Like together(), for queries. The first is sent alone unless its predecessor was batched."""
+    return client.query_together(calls=[{"query": query} for query in ("first", *queries)])[1:]
+
+
+def keyed_together(client, *commands):
+    calls = [{"command": command, "idempotency_key": command} for command in ("first", *commands)]
+    return client.propose_together(calls=calls)[1:]
+
+
+class FakeCarrier(FakeLeader):
+    """Serves Batch, and answers the calls in reverse order. The calls of CALL_RESULTS get those results."""
+
+    def __init__(self):
+        super().__init__()
+        self.release_slow_call = threading.Event()
+
+    def Query(self, request, context):
+        if request.query != b"first":
+            self._serve(request, context)
+        return pb.QueryResponse(reply=b"alone")
+
+    def Batch(self, request, context):
+        self.batched += request.calls
+        self.before_batch(context)
+        for number, call in reversed(list(enumerate(request.calls))):
+            text = pb.QueryRequest.FromString(call.request).query  # a command is in the same field
+            if text == b"slow":
+                self.release_slow_call.wait(SECONDS)
+            result = CALL_RESULTS.get(text, {"response": pb.QueryResponse(reply=b"batched").SerializeToString()})
+            yield pb.BatchResponse(results=[{"number": number, **result}])
+
+
+class CallBatches(WithFakes):
+    Node = FakeCarrier
+
+    def setUp(self):
+        super().setUp()
+        for client in self.clients:
+            self.addCleanup(client.fake.release_slow_call.set)
+            self.wait(lambda: queries_together(client, "a", "b") == ["batched"] * 2)
+            client.fake.batched.clear()
+
+    @behaviour
+    def test_each_query_has_its_own_outcome_and_a_lone_one_is_sent_alone(self, client):
+        self.assertEqual(
+            queries_together(client, "a", "refused", "fault", "busy", "too-large"),
+            ["batched", "Refused", "Invalid", "alone", "alone"],
+        )
+        self.assertEqual(client.query(query="a")["reply"], "alone")
+
+    @behaviour
+    def test_a_slow_query_has_its_own_deadline_and_delays_no_other(self, client):
+        def is_left_behind():  # on a slow host the time may be over before the batch is sent
+            calls = [{"query": "first"}, {"query": "slow", "timeout": 0.1}, {"query": "a"}]
+            return client.query_together(calls=calls)[1:] == ["Unavailable", "batched"]
+
+        self.wait(is_left_behind)
+        slow, quick = client.fake.batched[-2:]
+        self.assertTrue(slow.timeout_ms <= 100 < quick.timeout_ms)
+
+    @behaviour
+    def test_a_node_that_knows_no_batches_gets_each_call_alone(self, client):
+        client.fake.before_batch = lambda context: context.abort(grpc.StatusCode.UNIMPLEMENTED, "no such method")
+        client.fake.script = [DENIED] * 2
+        self.assertEqual(keyed_together(client, "a", "b"), ["Denied"] * 2)
+        self.assertEqual(queries_together(client, "a", "b"), ["alone"] * 2)
+        self.assertEqual({call.method for call in client.fake.batched}, {"/lockstep.v1.Lockstep/Propose"})
+
+    @behaviour
+    def test_the_commands_of_a_failed_batch_are_unknown_and_keep_their_keys(self, client):  # C1, C2
+        client.fake.before_batch = lambda context: context.abort(grpc.StatusCode.PERMISSION_DENIED, "not today")
+        client.fake.script = [DENIED] * 2
+        self.assertEqual(keyed_together(client, "a", "b"), ["OutcomeUnknown"] * 2)
+        self.assertEqual([call.idempotency_key for call in client.fake.batched[-2:]], ["a", "b"])
+        self.assertCountEqual([metadata["idempotency-key"] for metadata in client.fake.metadata[-2:]], ["a", "b"])
+
+
 class Search(WithFakeLeaders):
     def advertise(self, client, address):
         client.fake.located = pb.LocateResponse(role="follower", cluster_id=1, leader_client=address)
@@ -275,6 +365,44 @@ class RealNodes(ClientsCase):
         for bulk, calls in loads:
             self.assertEqual(bulk.result(SECONDS), counts)
             self.assertCountEqual(calls.result(SECONDS), counts)
+
+    def test_queries_and_the_answers_of_a_worker_share_calls_and_a_bad_answer_fails_alone(self):
+        def count_calls(action):
+            before = server.metric("client_calls_total")
+            action()
+            return server.metric("client_calls_total") - before
+
+        def answer(worker, jobs):
+            worker.finish_together(answers={job["id"]: ANSWERS.get(job["data"], "done") for job in jobs})
+            self.wait(lambda: server.metric("jobs") == 0)
+
+        def shares_calls(worker):  # the threads of the handlers may happen to end one by one
+            rounds.append(None)
+            owner.propose_many(commands=[f"order chores {name}" for name in (*ANSWERS, *["good"] * 30)])
+            jobs = [worker.next_job() for _ in range(32)]
+            return count_calls(lambda: answer(worker, jobs)) < 24
+
+        machine = build(COUNTERS, f"{self.directory}/counters.so")
+        cluster = self.cluster(nodes=1, tls=True, machine=machine, sections={"limits": {"command": "16KiB"}})
+        helper = cluster.grant("helper", ["work:chores"])
+        server = cluster.start().settled()
+        self.drivers = start_drivers(self.addCleanup, cluster.identity.environment(), ("python", "node"))
+        self.connect(cluster.endpoints())
+        owner = self.clients[0]
+        rounds = []
+
+        for driver in start_drivers(self.addCleanup, helper.environment(), ("python", "node")):
+            worker = driver.open(cluster.endpoints()).open_worker("chores", concurrency=32)
+            self.wait(lambda: shares_calls(worker))
+            worker.stop()
+            worker.ended.result(SECONDS)
+
+        def query(client):
+            counts = queries_together(client, *["count good", "count rejected", "count oversized"] * 20)
+            self.assertEqual(counts, [str(30 * len(rounds)), "0", "0"] * 20)
+
+        for client in self.clients:
+            self.wait(lambda: count_calls(lambda: query(client)) < 10)
 
     def test_an_oversized_command_or_reply_does_not_affect_the_others(self):
         def batch_needs_no_retry(client):

@@ -25,6 +25,11 @@ const QUERY_KINDS = { 'Entities/Read': pb.Kind.READ, 'Entities/Show': pb.Kind.SH
 const PENDING = 1009; // LOCKSTEP_PENDING
 const NO_METHOD_PREFIX = pb.encode('Error', { code: Code.NO_METHOD });
 
+// A deferred reply is awaited in a separate call, which stays safe to retry after the key has expired.
+const ASK_WITH_KEY = { 'lockstep-wait': 'no' };
+// A generated key only has to cover this call's retries, so the cluster may forget it early.
+const ASK_WITH_BRIEF_KEY = { ...ASK_WITH_KEY, 'lockstep-key-minutes': '1' };
+
 /**
  * The cluster of each client, for its workers.
  * @type {WeakMap<api.Client, Cluster>}
@@ -340,23 +345,15 @@ class Client {
    * @param {Request} request
    */
   #askWithKey(bytes, { idempotencyKey: key, operator }, request) {
-    // A deferred reply is awaited in a separate call, which stays safe to retry after the key has expired.
-    /** @type {Record<string, string>} */
-    const metadata = { 'lockstep-wait': 'no' };
+    if (key === undefined) request.generateKey();
+    else request.key = checkedKey(key);
 
-    // A generated key only has to cover this call's retries, so the cluster may forget it early.
-    if (key === undefined) {
-      request.generateKey();
-      metadata['lockstep-key-minutes'] = '1';
-    } else {
-      request.key = checkedKey(key);
-    }
-
+    const metadata = key === undefined ? ASK_WITH_BRIEF_KEY : ASK_WITH_KEY;
     return this.#cluster.send(operator ? 'State/AskAsOperator' : 'Entities/Ask', bytes, request, metadata);
   }
 
   /**
-   * Send a message as a command of the session, because a batch cannot carry idempotency keys. Resolves to the
+   * Send a message as a command of the session, which is cheaper than an idempotency key. Resolves to the
    * AskResponse, or to null if the message was not handled and needs a key after all.
    * @param {Uint8Array} bytes  an AskRequest
    * @param {Request} request

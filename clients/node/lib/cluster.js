@@ -7,6 +7,7 @@
 // job. An attempt counts as not applied only if the node says so.
 'use strict';
 
+const { CallBatcher } = require('./call-batch');
 const { Connection, Status } = require('./connection');
 const {
   Denied,
@@ -43,9 +44,32 @@ const QUERY_LOSSES_MAX = 2;
 const PINGED = /^(\/|Lockstep\/|Entities\/(Read|Show|List))/;
 const PINGED_MS_MAX = 600000; // the longest deadline that a node grants
 
+// The first attempt at these methods may share a batch, and so may that of a command with an idempotency key.
+const BATCHED = ['Lockstep/Query', 'Entities/Read', 'Entities/Show', 'Jobs/Finish', 'Jobs/Fail', 'Jobs/Renew'];
+
 const NO_REPLY = 1010; // LOCKSTEP_NO_REPLY
 const ELSEWHERE = [1015, 1016]; // LOCKSTEP_MOVED and LOCKSTEP_FENCED
 const COMMANDS = ['Lockstep/Propose', 'Entities/Ask', 'State/AskAsOperator'];
+
+const ignore = () => {};
+
+/**
+ * Return a function that adds `name: no` to metadata. It returns the same object for the same argument, because calls
+ * share a batch only if they have the same object.
+ * @param {string} name
+ * @returns {(metadata: Record<string, string>) => Record<string, string>}
+ */
+function declining(name) {
+  const results = new WeakMap();
+  return (metadata) => {
+    if (!results.has(metadata)) results.set(metadata, { ...metadata, [name]: 'no' });
+    return results.get(metadata);
+  };
+}
+
+const NO_METADATA = /** @type {Record<string, string>} */ ({});
+const withoutRetry = declining('lockstep-retry');
+const withoutForwarding = declining('lockstep-forward');
 
 /**
  * One call of the application, across all its attempts. A request ends at its deadline, when its signal aborts, or when
@@ -56,11 +80,12 @@ class Request {
   isPending = false; // the command was applied, and its reply is deferred
   prefersLeader = true; // false for a read that the application wants from its own endpoint
   key = /** @type {string | undefined} */ (undefined); // the command's idempotency key
+  batcher = /** @type {CallBatcher | undefined} */ (undefined); // set if the next attempt may share a batch
   isOver = false;
   why = 'no endpoint has answered';
   // By endpoint, for the failed dials since the last connection.
   tlsCauses = /** @type {Map<string, string | undefined>} */ (new Map());
-  #interrupt = () => {};
+  #interrupt = ignore;
   #sentAt = 0; // when the first attempt began that may be in a log; if there is none, the last attempt
   #sentAtWall = 0; // the same by the wall clock, which also advances while the host is suspended
   #pauseMs = PAUSE_MS;
@@ -144,11 +169,16 @@ class Request {
       this.#interrupt = () => reject(this.failure());
       if (this.isOver) this.#interrupt();
 
-      promise
-        .finally(() => {
-          this.#interrupt = () => {};
-        })
-        .then(resolve, reject);
+      promise.then(
+        (value) => {
+          this.#interrupt = ignore;
+          resolve(value);
+        },
+        (error) => {
+          this.#interrupt = ignore;
+          reject(error);
+        },
+      );
     });
   }
 
@@ -255,7 +285,7 @@ function isSuccess(answer) {
  * @param {number} attemptMs
  * @param {(response: Buffer) => boolean} [collect]  takes each response of a stream, and returns whether more are due
  */
-async function attempt(connection, method, bytes, request, metadata = {}, attemptMs = ATTEMPT_MS, collect) {
+async function attempt(connection, method, bytes, request, metadata = NO_METADATA, attemptMs = ATTEMPT_MS, collect) {
   const isCommand = COMMANDS.includes(method) || service.isPath(method);
   if (isCommand) request.noteCommand();
 
@@ -264,15 +294,23 @@ async function attempt(connection, method, bytes, request, metadata = {}, attemp
   const leftMs = request.endsAt - performance.now();
   const timeoutMs = Math.max(1, Math.ceil(Math.min(limitMs, leftMs)));
 
-  /** @type {Record<string, string>} */
-  const headers = { 'grpc-timeout': `${timeoutMs}m`, ...metadata };
-  if (isCommand && request.key) headers['idempotency-key'] = request.key;
   // The node should not wait for a leader, because another node may already have one.
-  if (pings) headers['lockstep-retry'] = 'no';
+  const headers = pings ? withoutRetry(metadata) : metadata;
+  const key = isCommand ? request.key : undefined;
+
+  const { batcher } = request;
+  request.batcher = undefined;
+  const call =
+    batcher?.begin(connection, method, bytes, headers, timeoutMs, key) ??
+    connection.begin(method, bytes, {
+      'grpc-timeout': `${timeoutMs}m`,
+      ...headers,
+      ...(key && { 'idempotency-key': key }),
+    });
 
   const silenceMs = pings ? attemptMs : timeoutMs + ANSWER_MS;
-  const call = connection.begin(method, bytes, headers);
   let isAnswered = false;
+  if (batcher) batcher.running++;
   try {
     let result;
     do {
@@ -282,6 +320,7 @@ async function attempt(connection, method, bytes, request, metadata = {}, attemp
     isAnswered = Buffer.isBuffer(result);
     return result;
   } finally {
+    if (batcher) batcher.running--;
     call.end(isAnswered);
   }
 }
@@ -291,6 +330,7 @@ class Cluster {
   leader = new Leader(this);
   members = new Members(this);
   #requests = /** @type {Set<Request>} */ (new Set());
+  #batcher = new CallBatcher();
   #nodes;
   #identity;
 
@@ -316,7 +356,11 @@ class Cluster {
   /** @type {<T>(options: import('./api').CallOptions, action: (request: Request) => Promise<T>) => Promise<T>} */
   async within(options, action) {
     const request = this.begin(options);
-    return action(request).finally(() => request.end());
+    try {
+      return await action(request);
+    } finally {
+      request.end();
+    }
   }
 
   /**
@@ -325,7 +369,7 @@ class Cluster {
    * @param {Uint8Array} bytes
    * @param {import('./api').CallOptions} options
    */
-  call(method, bytes, options = {}, metadata = {}, attemptMs = ATTEMPT_MS) {
+  call(method, bytes, options = {}, metadata = NO_METADATA, attemptMs = ATTEMPT_MS) {
     return this.within(options, (request) => this.send(method, bytes, request, metadata, attemptMs));
   }
 
@@ -454,7 +498,7 @@ class Cluster {
 
     // A former leader rejects these methods on request. It always forwards the others, so they need a periodic check.
     const isLeaderOnly = connection === this.leader.connection() && method.startsWith('Lockstep/');
-    const headers = isLeaderOnly ? { ...metadata, 'lockstep-forward': 'no' } : metadata;
+    const headers = isLeaderOnly ? withoutForwarding(metadata) : metadata;
     const answering = attempt(connection, method, bytes, request, headers, attemptMs, collect);
 
     // A search normally follows a success, which shows that there is a leader. Searching while the session opens lets
@@ -478,11 +522,12 @@ class Cluster {
    * @param {Request} request
    * @param {Record<string, string>} metadata
    */
-  async send(method, bytes, request, metadata = {}, attemptMs = ATTEMPT_MS) {
+  async send(method, bytes, request, metadata = NO_METADATA, attemptMs = ATTEMPT_MS) {
     if (bytes.length > REQUEST_BYTES_MAX)
       throw new Invalid(`the request is over the limit of ${REQUEST_BYTES_MAX} bytes; send a smaller one`);
 
     let losses = 0;
+    if (request.key || BATCHED.includes(method)) request.batcher = this.#batcher;
     for (;;) {
       if (request.isOver) throw request.failure();
 
@@ -514,6 +559,11 @@ class Cluster {
         request.why = `${endpoint}: ${why}`;
         learnTime(trailers);
 
+        if (result.isUnbatched) {
+          if (outcome === 'not-appended') request.mayBeApplied = wasUnsure;
+          continue;
+        }
+
         const response = isOwn && service.responseOf(replies[0], result);
         if (response) return response;
 
@@ -523,7 +573,7 @@ class Cluster {
           request.isPending = true;
           method = 'Entities/AwaitReply';
           bytes = pb.encode('PendingReply', error.pending);
-          metadata = {};
+          metadata = NO_METADATA;
           continue;
         }
 

@@ -38,9 +38,14 @@ const Status = {
 };
 
 /**
- * A call has ended without a further message.
- * @typedef {{status: number, why: string, trailers: Record<string, any>}} Failure
+ * A call has ended without a further message. `isUnbatched`: a batch could not carry the call, which must be sent
+ * again, alone.
+ * @typedef {{status: number, why: string, trailers: Record<string, any>, isUnbatched?: boolean}} Failure
  */
+
+function fullPath(/** @type {string} */ method) {
+  return method.startsWith('/') ? method : `/lockstep.v1.${method}`;
+}
 
 /** A call with one request, and any number of responses. */
 class Call {
@@ -48,6 +53,8 @@ class Call {
   #stream;
   #trailers = /** @type {Record<string, any>} */ ({}); // including the response headers
   #received = Buffer.alloc(0);
+  #chunks = /** @type {Buffer[]} */ ([]); // follow #received, and do not complete its message yet
+  #chunkBytes = 0;
   #isOver = false;
   #wake = () => {};
 
@@ -141,7 +148,14 @@ class Call {
 
       const chunk = this.#stream.read();
       if (!chunk) return undefined;
-      this.#received = Buffer.concat([received, chunk]);
+      this.#chunks.push(chunk);
+      this.#chunkBytes += chunk.length;
+
+      // Join the chunks only when they complete the prefix or the message, so that a large message is copied once.
+      if (received.length + this.#chunkBytes < (end === Infinity ? PREFIX_BYTES : end)) continue;
+      this.#received = Buffer.concat([received, ...this.#chunks]);
+      this.#chunks = [];
+      this.#chunkBytes = 0;
     }
   }
 
@@ -174,6 +188,7 @@ class Connection {
   isRetired = false;
   dialledAt = performance.now();
   pongs = 0; // how many pings have succeeded
+  batchesFrom = 0; // until then, each call is sent alone
   #calls = 0;
   #nextPingAt = 0;
   #metadata;
@@ -296,7 +311,7 @@ class Connection {
   begin(method, request, metadata) {
     const stream = /** @type {http2.ClientHttp2Session} */ (this.#session).request({
       ':method': 'POST',
-      ':path': method.startsWith('/') ? method : `/lockstep.v1.${method}`,
+      ':path': fullPath(method),
       'content-type': 'application/grpc',
       te: 'trailers',
       ...this.#metadata,
@@ -318,4 +333,4 @@ class Connection {
   }
 }
 
-module.exports = { Connection, Status };
+module.exports = { Connection, Status, fullPath };

@@ -3,6 +3,7 @@
 'use strict';
 
 const assert = require('node:assert/strict');
+const http2 = require('node:http2');
 const net = require('node:net');
 const { once } = require('node:events');
 const { test } = require('node:test');
@@ -63,6 +64,27 @@ test('a response may have unknown fields and a negative code, but may not be tru
     ['hi', -1, 2n ** 64n - 1n, 0n],
   );
   assert.throws(() => pb.decode('ProposeResponse', response.subarray(0, 3)), RangeError);
+});
+
+test('a large reply is copied once, however many chunks it has', async (t) => {
+  const response = pb.encode('QueryResponse', { reply: Buffer.alloc(1500000, 'x') });
+  const prefix = Buffer.alloc(5);
+  prefix.writeUInt32BE(response.length, 1);
+
+  const server = http2.createServer((_, answer) => {
+    answer.write(prefix.subarray(0, 2));
+    answer.write(prefix.subarray(2));
+    answer.end(response);
+  });
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  const client = new Client(`127.0.0.1:${/** @type {net.AddressInfo} */ (server.address()).port}`);
+  t.after(() => client.close().then(() => void server.close()));
+
+  const concat = t.mock.method(Buffer, 'concat');
+  const { reply } = await client.query('get', { consistency: 'local' });
+  const copied = concat.mock.calls.reduce((sum, call) => sum + (call.result?.length ?? 0), 0);
+  assert.ok(reply.equals(Buffer.alloc(1500000, 'x')));
+  assert.ok(copied < 1.5 * response.length, `${copied} bytes were copied`);
 });
 
 test('a signal or close() ends a call that waits for a silent node', async (t) => {

@@ -76,6 +76,10 @@ def _failure_of(headers: Mapping[str, str]) -> Failure:
     return Failure(status, urllib.parse.unquote(why), headers)
 
 
+def full_path(method: str) -> str:
+    return method if method.startswith("/") else f"/lockstep.v1.{method}"
+
+
 class Call:
     """A call with one request, and any number of responses."""
 
@@ -162,8 +166,10 @@ class Connection(asyncio.Protocol):
         self.tls_cause: str | None = None
         self.dialled_at = self.heard_at = time.monotonic()
         self.serving_at = 0.0  # when a ping last succeeded
+        self.batches_from = 0.0  # until then, each call is sent alone
 
         self._http2 = Http2()
+        self._streams_max = CALLS_MAX  # a copy of the peer's setting, because h2's lookup is slow
         self._calls: dict[int, Call] = {}  # by stream id
         self._transport: asyncio.Transport | None = None
         self._handshake: asyncio.Future[Exception | None] = self.loop.create_future()
@@ -244,17 +250,14 @@ class Connection(asyncio.Protocol):
 
     # --- calls ---
 
-    def _streams_max(self) -> int:
-        return int(self._http2.remote_settings.max_concurrent_streams)
-
     def has_space(self) -> bool:
         # If the peer allows no streams, let begin() fail, so that the caller pauses instead of dialling without end.
-        return len(self._calls) < min(CALLS_MAX, self._streams_max() or 1)
+        return len(self._calls) < min(CALLS_MAX, self._streams_max or 1)
 
     def begin(self, method: str, request: bytes, metadata: Iterable[tuple[str, str]]) -> Call:
         """Start a call, which the caller must end(). Failures are reported by Call.read()."""
         call = Call(self, request)
-        if not self._transport or len(self._calls) >= self._streams_max():
+        if not self._transport or len(self._calls) >= self._streams_max:
             call.finish(Failure(Status.UNAVAILABLE, "the connection accepts no calls", UNSENT))
             return call
 
@@ -263,8 +266,7 @@ class Connection(asyncio.Protocol):
         if call.stream_id > STREAM_ID_MAX:
             self.is_retired = True
 
-        path = method if method.startswith("/") else f"/lockstep.v1.{method}"
-        headers = [(":path", path), *self._common_headers, *metadata]
+        headers = [(":path", full_path(method)), *self._common_headers, *metadata]
         self._http2.send_headers(call.stream_id, headers)
         self._send_request(call)
 
@@ -402,8 +404,10 @@ class Connection(asyncio.Protocol):
                 trailers = UNSENT if event.error_code == ErrorCodes.REFUSED_STREAM else None
                 call.finish(Failure(Status.UNAVAILABLE, "the call was reset", trailers))
 
-            case events.RemoteSettingsChanged() if not self._handshake.done():
-                self._handshake.set_result(None)
+            case events.RemoteSettingsChanged():
+                self._streams_max = self._http2.remote_settings.max_concurrent_streams
+                if not self._handshake.done():
+                    self._handshake.set_result(None)
 
             case events.ConnectionTerminated():
                 # GOAWAY: the node still answers the streams up to last_stream_id, and ignores the later ones.

@@ -119,24 +119,29 @@ class _RemoteTask(Generic[T]):
     def __init__(self, coroutine: Coroutine[Any, Any, T], on_done: Callable[[], object]) -> None:
         self._coroutine = coroutine
         self._on_done = on_done
-        self._task: asyncio.Task[T] | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._error: BaseException | None = None
+        self._result: T
 
     def start(self) -> None:
-        self._task = asyncio.create_task(self._coroutine)
-        self._task.add_done_callback(self._finish)
+        self._task = asyncio.create_task(self._run())
 
     def cancel(self) -> None:
-        if self._task:
-            self._task.cancel()
+        # A task that is cancelled before its first step never awaits the coroutine.
+        if self._task and self._task.cancel():
+            self._task.add_done_callback(lambda _: self._coroutine.close())
 
     def result(self) -> T:
-        assert self._task
-        return self._task.result()
+        if self._error is not None:
+            raise self._error
+        return self._result
 
-    def _finish(self, task: asyncio.Task[T]) -> None:
-        # The caller may have left, and asyncio logs an exception that nobody has retrieved.
-        if not task.cancelled():
-            task.exception()
+    async def _run(self) -> None:
+        """A done callback would do the same, but costs another step of the loop."""
+        try:
+            self._result = await self._coroutine
+        except BaseException as error:
+            self._error = error
         self._on_done()
 
 

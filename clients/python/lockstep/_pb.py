@@ -42,6 +42,7 @@ def _enum(name: str) -> Any:
 
 
 AskRequest = _message("AskRequest")
+BatchRequest = _message("BatchRequest")
 CloseSessionRequest = _message("CloseSessionRequest")
 Error = _message("Error")
 FailRequest = _message("FailRequest")

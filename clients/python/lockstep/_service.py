@@ -9,6 +9,7 @@ import re
 
 from . import _keys
 from . import _pb as pb
+from ._call_batch import BatchedCall
 from ._errors import Invalid, Refused
 from ._grpc import Call, Failure, Status
 
@@ -26,7 +27,7 @@ def is_path(method: str) -> bool:
     return method.startswith("/")
 
 
-async def read_response(call: Call, silence_seconds: float) -> pb.Message:
+async def read_response(call: Call | BatchedCall, silence_seconds: float) -> pb.Message:
     """Return the response as a ProposeResponse. Raises Refused for the handler's error, and Failure for the node's."""
     replies: list[bytes] = []
     try:

@@ -256,7 +256,7 @@ class Proposer:
         return await self.cluster.send("Entities/Ask", request, attempts, *metadata)
 
     async def _ask_in_session(self, request: bytes, attempts: Attempts) -> pb.Message | None:
-        """Send a message as a command of the session, because a batch cannot carry idempotency keys.
+        """Send a message as a command of the session, which is cheaper than an idempotency key.
 
         Returns None if the message was not handled, and needs a key after all.
         """

@@ -40,6 +40,12 @@ const operations = {
   },
   propose_together: ({ client, calls }) =>
     Promise.all(calls.map((call) => client.propose(call.command, options(call)).then(outcome, outcome))),
+  query_together: ({ client, calls }) =>
+    Promise.all(
+      calls.map(({ query, consistency, ...call }) =>
+        client.query(query, { ...options(call), consistency }).then(outcome, outcome),
+      ),
+    ),
   ask_together: ({ client, address, messages }) =>
     Promise.all(messages.map((message) => client.ask(address, message).then(({ answer }) => answer, outcome))),
   async query({ client, query, consistency, max_staleness: staleness, after, ...request }) {
@@ -92,6 +98,8 @@ const operations = {
   next_job: async ({ worker }) => (await worker.jobs.next()).value[0],
   finish: ({ worker, job, answer, crash }) =>
     crash ? worker.running.get(job).reject(new Error(crash)) : worker.running.get(job).resolve(answer),
+  finish_together: ({ worker, answers }) =>
+    Object.entries(answers).forEach(([job, answer]) => worker.running.get(job).resolve(answer)),
   async lost({ worker, job }) {
     const { signal } = worker.running.get(job);
     if (!signal.aborted) await once(signal, 'abort');

@@ -126,6 +126,7 @@ OPS = {
     "propose": lambda client, **options: client.propose(**options),
     "propose_many": op_propose_many,
     "propose_together": lambda client, calls: together(client, "propose", calls),
+    "query_together": lambda client, calls: together(client, "query", calls),
     "ask_together": op_ask_together,
     "ask": lambda client, **options: client.ask(**options),
     "read": lambda client, **options: client.read(**options),
@@ -135,6 +136,7 @@ OPS = {
     "work": lambda name, **_: opened[name].run(),
     "next_job": lambda worker: worker.begun.get(),
     "finish": lambda worker, **options: worker.finish(**options),
+    "finish_together": lambda worker, answers: [worker.finish(*pair) for pair in answers.items()] and None,
     "lost": lambda worker, job: settled(worker.jobs[job].lost.wait()) and None,
     "stop": lambda worker, **options: worker.worker.stop(**options),
 }
