@@ -65,7 +65,7 @@ BELOW_CLI = BELOW_KIT + ["kit/harness/", "kit/testing/", "kit/replay/"]
 # Outside cli/, only these tests of the command line and its load generator may include cli/.
 CLI_TESTS = ("tests/unit/cli/", "tests/system/demo/", "tests/system/in_flight.c")
 
-EXTENSIONS = ["common", "entities", "typescript", "sql", "etcd"]
+EXTENSIONS = ["common", "entities", "typescript", "sql", "etcd", "go"]
 EXTENSION_HEADERS = {"lockstep/sql.h": "sql"}  # the installed headers that are not the core's
 # The directories of an extension that follow the rules for a directory of the core.
 COUNTERPARTS = {

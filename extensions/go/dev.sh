@@ -8,6 +8,7 @@ extension_help+='
       go                     state machines in Go, with the current Go and the libraries of Debian (needs micromamba)'
 
 long_suites+=(go)
+bench_packages+=([languages]="system golibs")
 short_system_test+=([go]=system_go_without_go)
 
 long_go() {

@@ -8,7 +8,6 @@ package lockstep
 import "C"
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -25,7 +24,7 @@ func lockstep_go_call(callback C.int, first, second C.struct_lockstep_bytes) (co
 		}
 	}()
 
-	err := dispatch(tx, callback, borrow(first), borrow(second))
+	err := dispatch(tx, callback, first, second)
 	if err == nil {
 		return 0
 	}
@@ -37,32 +36,32 @@ func lockstep_go_call(callback C.int, first, second C.struct_lockstep_bytes) (co
 	return reject(err, callback == C.GO_METHOD)
 }
 
-// dispatch runs one of the author's functions. first and second are C memory, which the author must not get.
-func dispatch(tx *Tx, callback C.int, first, second []byte) error {
+// dispatch runs one of the author's functions.
+func dispatch(tx *Tx, callback C.int, first, second C.struct_lockstep_bytes) error {
 	switch callback {
 	case C.GO_METHOD:
-		return machine.Methods[C.go_current.state.command.method].run(tx, first)
+		return machine.Methods[C.go_current.state.command.method].run(tx, borrow(first))
 	case C.GO_APPLY:
-		return replyUnlessFailed(machine.Apply(tx, bytes.Clone(first)))
+		return replyUnlessFailed(machine.Apply(tx, copyToGo(first)))
 	case C.GO_QUERY:
-		return replyUnlessFailed(machine.Query(&tx.View, bytes.Clone(first)))
+		return replyUnlessFailed(machine.Query(&tx.View, copyToGo(first)))
 	case C.GO_ON_TIMER:
-		return machine.OnTimer(tx, string(first), bytes.Clone(second))
+		return machine.OnTimer(tx, string(borrow(first)), copyToGo(second))
 	case C.GO_ON_ANSWER:
-		return machine.OnAnswer(tx, currentJob(), bytes.Clone(first))
+		return machine.OnAnswer(tx, currentJob(), copyToGo(first))
 	case C.GO_ON_FAILURE:
-		return machine.OnFailure(tx, currentJob(), string(first))
+		return machine.OnFailure(tx, currentJob(), string(borrow(first)))
 	case C.GO_INIT:
 		return machine.Init(tx)
 	case C.GO_CONVERT:
-		return machine.Convert(tx, string(first))
+		return machine.Convert(tx, string(borrow(first)))
 	case C.GO_INVARIANT:
 		return machine.Invariant(&tx.View)
 	case C.GO_REPORT:
 		machine.Report(&Report{&tx.View})
 		return nil
 	case C.GO_CHECK:
-		return check(&tx.View, string(first))
+		return check(&tx.View, string(borrow(first)))
 	}
 	panic("lockstep: the callback is unknown")
 }
@@ -76,7 +75,7 @@ func replyUnlessFailed(data []byte, err error) error {
 
 func currentJob() Job {
 	job := C.go_current.job
-	return Job{ID: C.GoString(job.id), Queue: C.GoString(job.queue), Request: bytes.Clone(borrow(job.request))}
+	return Job{ID: C.GoString(job.id), Queue: C.GoString(job.queue), Request: copyToGo(job.request)}
 }
 
 func check(view *View, cursor string) error {
@@ -108,6 +107,15 @@ func lockstep_go_handles(work C.int, name C.struct_lockstep_bytes) (isKnown C.bo
 // borrow returns C memory as a slice, which is read-only and valid until the call returns.
 func borrow(memory C.struct_lockstep_bytes) []byte {
 	return unsafe.Slice((*byte)(memory.at), memory.count)
+}
+
+func copyToGo(memory C.struct_lockstep_bytes) []byte {
+	source := borrow(memory)
+
+	// The compiler merges these two lines, which is faster than the append in bytes.Clone.
+	copied := make([]byte, len(source))
+	copy(copied, source)
+	return copied
 }
 
 // lend returns the bytes as a string without copying them, for an argument of a C function.

@@ -13,8 +13,10 @@ import "C"
 import (
 	"errors"
 	"fmt"
+	"path"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -107,18 +109,20 @@ func describePanic(value any) string {
 	for more := true; more; {
 		var frame runtime.Frame
 		frame, more = frames.Next()
-		if isAuthorsFunction(frame.Function) {
+		if isAuthorsFrame(frame) {
 			text += fmt.Sprintf("\n    at %s (%s:%d)", frame.Function, frame.File, frame.Line)
 		}
 	}
 	return text
 }
 
-func isAuthorsFunction(name string) bool {
-	for _, prefix := range []string{"runtime.", "lockstep.", "_cgoexp_"} {
-		if strings.HasPrefix(name, prefix) {
-			return false
-		}
+// isAuthorsFrame recognizes this package by its directory, because inlining renames a closure after its caller.
+func isAuthorsFrame(frame runtime.Frame) bool {
+	_, thisFile, _, _ := runtime.Caller(0)
+	if frame.Function == "" || path.Dir(frame.File) == path.Dir(thisFile) {
+		return false
 	}
-	return name != ""
+
+	isInternal := func(prefix string) bool { return strings.HasPrefix(frame.Function, prefix) }
+	return !slices.ContainsFunc([]string{"runtime.", "lockstep.", "_cgoexp_"}, isInternal)
 }

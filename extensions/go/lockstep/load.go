@@ -14,6 +14,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -29,6 +30,10 @@ func init() {
 	// Go would start a thread for each core, and each thread's stack counts against runner.memory. One thread runs the
 	// handlers, and the other the garbage collector.
 	runtime.GOMAXPROCS(2)
+
+	// Go's own limit is 1 GB. An endless recursion must end as a crash, whose command is skipped, and not as a lack of
+	// memory, for which the replica would wait.
+	debug.SetMaxStack(32 << 20)
 
 	// The replicas' hosts may be in different time zones.
 	time.Local = time.UTC
@@ -137,7 +142,8 @@ func defineSchema(files *descriptorpb.FileDescriptorSet) (*C.struct_lockstep_sch
 		addFile(files, rowType.ParentFile())
 
 		table.number = C.size_t(number)
-		table.spec = &copyToC(C.go_table_new(C.CString(table.name), C.CString(string(rowType.FullName())), table.number)).spec
+		defined := C.go_table_new(C.CString(table.name), C.CString(string(rowType.FullName())), table.number)
+		table.spec = &copyToC(defined).spec
 		schema.tables[number] = table.spec
 
 		if err := defineIndexes(table); err != nil {
@@ -158,8 +164,9 @@ func defineIndexes(table *table) error {
 				index.table.name, table.name, index.name)
 		}
 
+		defined := C.go_index_new(C.CString(index.name), C.bool(index.isUnique), C.size_t(len(indexes)))
 		index.table = table
-		index.spec = &copyToC(C.go_index_new(C.CString(index.name), C.bool(index.isUnique), C.size_t(len(indexes)))).spec
+		index.spec = &copyToC(defined).spec
 		table.spec.indexes[i] = index.spec
 		indexes = append(indexes, index)
 	}

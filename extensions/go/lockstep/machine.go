@@ -56,7 +56,7 @@ type Machine struct {
 	// call it, so it may visit every key.
 	Invariant func(view *View) error
 
-	// Report sets the state machine's metrics. Each node calls it soon after the state has changed, while commands wait.
+	// Report sets the state machine's metrics. Each node calls it soon after a change, while commands wait.
 	Report func(report *Report)
 
 	// QueriesIgnoreTime promises that no query calls [View.Now]. Queries then never wait for a refresh of the time.

@@ -16,7 +16,6 @@ static void go_resume(_GoString_ cursor, const struct lockstep_bytes *prefixes, 
 import "C"
 
 import (
-	"bytes"
 	"fmt"
 	"strings"
 	"time"
@@ -64,7 +63,9 @@ func Command[Request, Response proto.Message](path string, handler func(*Tx, Req
 }
 
 // OperatorCommand is a [Command] whose client needs the permission "operate" besides "write".
-func OperatorCommand[Request, Response proto.Message](path string, handler func(*Tx, Request) (Response, error)) Method {
+func OperatorCommand[Request, Response proto.Message](
+	path string, handler func(*Tx, Request) (Response, error),
+) Method {
 	method := Command(path, handler)
 	method.kind = C.LOCKSTEP_METHOD_OPERATOR_COMMAND
 	return method
@@ -72,7 +73,9 @@ func OperatorCommand[Request, Response proto.Message](path string, handler func(
 
 // PipelinedCommand is a [Command] for a stream whose messages do not wait for each other. If such a stream ends with an
 // error, any unanswered message may have been applied.
-func PipelinedCommand[Request, Response proto.Message](path string, handler func(*Tx, Request) (Response, error)) Method {
+func PipelinedCommand[Request, Response proto.Message](
+	path string, handler func(*Tx, Request) (Response, error),
+) Method {
 	method := Command(path, handler)
 	method.kind = C.LOCKSTEP_METHOD_PIPELINED_COMMAND
 	return method
@@ -94,7 +97,7 @@ func NodeQuery[Request, Response proto.Message](
 	path string, handler func(view *View, request Request, node []byte) (Response, error),
 ) Method {
 	method := Query(path, func(view *View, request Request) (Response, error) {
-		return handler(view, request, bytes.Clone(borrow(C.go_current.state.call.node)))
+		return handler(view, request, copyToGo(C.go_current.state.call.node))
 	})
 	method.kind = C.LOCKSTEP_METHOD_NODE_QUERY
 	return method
@@ -142,10 +145,12 @@ func (m Method) declaration() (protoreflect.MethodDescriptor, error) {
 
 	declared, isMethod := found.(protoreflect.MethodDescriptor)
 	if !isMethod {
-		return nil, fmt.Errorf("no imported .proto file declares its method %q; a path is /PACKAGE.SERVICE/METHOD", m.path)
+		return nil, fmt.Errorf("no imported .proto file declares its method %q; a path is /PACKAGE.SERVICE/METHOD",
+			m.path)
 	}
-	if request, response := declared.Input().FullName(), declared.Output().FullName(); request != m.request ||
-		response != m.response {
+
+	request, response := declared.Input().FullName(), declared.Output().FullName()
+	if request != m.request || response != m.response {
 		return nil, fmt.Errorf("the handler of %s takes %s and returns %s, but %s declares %s and %s",
 			m.path, m.request, m.response, declared.ParentFile().Path(), request, response)
 	}
@@ -179,7 +184,7 @@ func (s *Step[Response]) Send(response Response) {
 // Cursor returns the cursor that the previous step has left. It is empty in the first step.
 func (s *Step[Response]) Cursor() []byte {
 	s.mustBeOpen()
-	return bytes.Clone(borrow(C.go_current.state.call.cursor))
+	return copyToGo(C.go_current.state.call.cursor)
 }
 
 // Age returns the time since the stream's first step, by this node's clock.

@@ -60,7 +60,6 @@ static void go_backfill(_GoString_ name, uint64_t done, uint64_t total, bool is_
 import "C"
 
 import (
-	"bytes"
 	"fmt"
 	"iter"
 	"strings"
@@ -91,7 +90,10 @@ func (v *View) mustBeOpen() {
 func (v *View) Get(key string) ([]byte, bool) {
 	v.mustBeOpen()
 	found := C.go_get(key)
-	return bytes.Clone(borrow(found.value)), bool(found.exists)
+	if !found.exists {
+		return nil, false
+	}
+	return copyToGo(found.value), true
 }
 
 // Has reports whether a key exists.
@@ -132,7 +134,7 @@ func (v *View) Scan(keys Range) iter.Seq2[string, []byte] {
 			}
 
 			key = string(borrow(pair.key))
-			if !yield(key, bytes.Clone(borrow(pair.value))) {
+			if !yield(key, copyToGo(pair.value)) {
 				return
 			}
 		}

@@ -669,7 +669,8 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "slow queries",
             .sentence = "Commands on NODE mostly wait for queries.",
-            .advice = "Let that query poll lockstep_should_return(), or send it to a learner.",
+            .advice = "Let that query poll lockstep_should_return(), or send it to a learner. A query in Go cannot "
+                      "poll, so return pages or stream in steps.",
             .command = "lockstep machine calls",
             .meaning = "Committed commands have waited for queries for 2 s within 10 s, and longer than it took to "
                        "apply them. A query keeps the state machine's thread until it returns, or until it is "
@@ -677,7 +678,9 @@ const struct problem_kind problem_kinds[] = {
                        "queries can have the same effect. Learners do not report this problem.",
             .by_itself = "The problem ends 10 s after the waiting has stopped.",
             .to_do = "Rebuild a plugin that was built before 0.5, and call lockstep_should_return() in long loops of "
-                     "C, C++ or Rust. Or send the queries to a follower or a learner, with `--consistency follower`.",
+                     "C, C++ or Rust. A query in Go always blocks commands until it returns, so split it into pages or "
+                     "the steps of a stream. Or send the queries to a follower or a learner, with `--consistency "
+                     "follower`.",
         },
     [PROBLEM_EVENTS_TOO_LARGE] =
         {
