@@ -64,6 +64,8 @@ BELOW_KIT = [
 BELOW_CLI = BELOW_KIT + ["kit/harness/", "kit/testing/", "kit/replay/"]
 # Outside cli/, only these tests of the command line and its load generator may include cli/.
 CLI_TESTS = ("tests/unit/cli/", "tests/system/demo/", "tests/system/in_flight.c")
+# `lockstep machine build` compiles these like an example, so they see only the installed headers.
+USER_PROJECTS = ("tests/bench/catalog.c",)
 
 EXTENSIONS = ["common", "entities", "typescript", "sql", "etcd", "go"]
 EXTENSION_HEADERS = {"lockstep/sql.h": "sql"}  # the installed headers that are not the core's
@@ -333,7 +335,7 @@ def own_prefix(path, folder):
 def includes(path, text, known):
     """Checks 1 to 3, and 11: yields (line number, what)."""
     role = counterpart(path)
-    folder = folder_of(role)
+    folder = "examples" if path in USER_PROJECTS else folder_of(role)
     for number, line in enumerate(text.splitlines(), 1):
         match = INCLUDE.match(line)
         if not match:
