@@ -19,7 +19,7 @@
 
 enum { HEADER_REVISION = 3 };
 enum { RANGE_KEY = 1, RANGE_END, RANGE_LIMIT, RANGE_REVISION, RANGE_KEYS_ONLY = 8, RANGE_COUNT_ONLY };
-enum { PAGE_ITEMS = 2, PAGE_COUNT = 4 }; /* the items are the keys of a Range, or the leases of LeaseLeases */
+enum { PAGE_ITEMS = 2, PAGE_MORE, PAGE_COUNT }; /* the items are the keys of a Range, or the leases of LeaseLeases */
 enum { LEASE_ID = 1 };
 
 enum {
@@ -43,11 +43,13 @@ void etcd_client_open(struct etcd_client *etcd, const struct cli *cli)
     buffer_open(&etcd->response, BUFFER_BYTES_MAX);
     buffer_open(&etcd->last_key, BUFFER_BYTES_MAX);
     buffer_open(&etcd->known_leases, BUFFER_BYTES_MAX);
+    key_ranges_open(&etcd->ranges);
 }
 
 void etcd_client_close(struct etcd_client *etcd)
 {
     lockstep_client_close(etcd->client);
+    key_ranges_close(&etcd->ranges);
     buffer_close(&etcd->known_leases);
     buffer_close(&etcd->last_key);
     buffer_close(&etcd->response);
@@ -160,20 +162,24 @@ bool etcd_client_call(struct etcd_client *etcd, const char *path)
 
 /* --- keys --- */
 
-/* Ask for the keys from `first` on, with the options that are in `request`. */
-static bool etcd_client_range(struct etcd_client *etcd, struct slice first)
+/* Ask for the keys of the next range, with the options that are in `request`. */
+static bool etcd_client_range(struct etcd_client *etcd)
 {
-    /* In etcd, a single zero byte is the smallest key, and as the end of a range it means "no upper bound". */
-    const struct slice zero = {"", 1};
-    etcd_client_put_bytes(&etcd->request, RANGE_KEY, first.size > 0 ? first : zero);
-    etcd_client_put_bytes(&etcd->request, RANGE_END, zero);
+    const struct key_ranges *ranges = &etcd->ranges;
+    if (ranges->start.incomplete || ranges->end.incomplete)
+        return etcd_client_fail(etcd, LOCKSTEP_ENOMEM, lockstep_error_text(LOCKSTEP_ENOMEM));
+
+    /* As the end of a range, a single zero byte means "no upper bound". */
+    const struct slice end = buffer_count(&ranges->end) > 0 ? slice_of_buffer(&ranges->end) : (struct slice){"", 1};
+    etcd_client_put_bytes(&etcd->request, RANGE_KEY, slice_of_buffer(&ranges->start));
+    etcd_client_put_bytes(&etcd->request, RANGE_END, end);
     return etcd_client_call(etcd, "/etcdserverpb.KV/Range");
 }
 
 bool etcd_client_begin(struct etcd_client *etcd)
 {
     etcd_client_put_number(&etcd->request, RANGE_COUNT_ONLY, true);
-    if (!etcd_client_range(etcd, slice_of(""))) return false;
+    if (!etcd_client_range(etcd)) return false;
 
     struct lockstep_wire_field header = etcd_client_field(slice_of_buffer(&etcd->response), RESPONSE_HEADER);
     etcd->revision = etcd_client_field(slice_of_bytes(header.bytes, header.count), HEADER_REVISION).value;
@@ -181,33 +187,50 @@ bool etcd_client_begin(struct etcd_client *etcd)
     return true;
 }
 
-/* Fetch the page of keys after last_key into etcd->unread. The page size grows while responses are small. Returns
- * false after an error. */
+/* Choose the range that follows the page in `response`. */
+static void etcd_client_range_advance(struct etcd_client *etcd)
+{
+    const struct slice response = slice_of_buffer(&etcd->response);
+    struct key_page page = {.range_keys = etcd_client_field(response, PAGE_COUNT).value};
+    struct slice item, last = {0};
+    for (struct lockstep_wire items = etcd_client_response(etcd); etcd_client_next_item(&items, &item); page.keys++)
+        last = item;
+
+    if (page.keys > 0) {
+        const struct lockstep_wire_field key = etcd_client_field(last, KV_KEY);
+        page.last_key = slice_of_bytes(key.bytes, key.count);
+        page.has_more = etcd_client_field(response, PAGE_MORE).value != 0;
+    }
+    key_ranges_advance(&etcd->ranges, &page);
+}
+
+/* Fetch the next page of keys, which may be empty, into etcd->unread. The page size grows while responses are small.
+ * Returns false after an error. */
 static bool etcd_client_page_read(struct etcd_client *etcd)
 {
-    const size_t key_bytes = buffer_count(&etcd->last_key);
-    (void)buffer_append(&etcd->last_key, "", 1); /* makes the smallest key after the last key */
-
     /* If the response is too large, retry with fewer keys per page. */
     for (;; etcd->page_keys = MAX(etcd->page_keys / 8, 1)) {
         etcd_client_put_number(&etcd->request, RANGE_LIMIT, etcd->page_keys);
         etcd_client_put_number(&etcd->request, RANGE_REVISION, etcd->revision);
         etcd_client_put_number(&etcd->request, RANGE_KEYS_ONLY, etcd->is_check);
-        if (etcd_client_range(etcd, slice_of_buffer(&etcd->last_key))) break;
+        if (etcd_client_range(etcd)) break;
         if (etcd->error == LOCKSTEP_ETOOBIG && etcd->page_keys > 1) continue;
 
         if (etcd->error == LOCKSTEP_ETOOBIG)
             snprintf(etcd->why, sizeof etcd->why, "the value of %s has more than 4 MiB",
-                     etcd_client_key_name("the key after", slice_of_bytes(buffer_bytes(&etcd->last_key), key_bytes)));
+                     etcd_client_key_name("the key after", slice_of_buffer(&etcd->last_key)));
         if (etcd->error == LOCKSTEP_EWINDOW)
             snprintf(etcd->why, sizeof etcd->why, "revision %" PRIu64 " was compacted while it was being read",
                      etcd->revision);
         return false;
     }
 
-    if (buffer_count(&etcd->response) < PAGE_BYTES_WANTED / 2)
+    /* A page that its range has cut short says nothing about the size of a full one. */
+    const bool is_full = etcd_client_field(slice_of_buffer(&etcd->response), PAGE_MORE).value != 0;
+    if (is_full && buffer_count(&etcd->response) < PAGE_BYTES_WANTED / 2)
         etcd->page_keys = MIN(2 * etcd->page_keys, PAGE_KEYS_MAX);
     etcd->unread = etcd_client_response(etcd);
+    etcd_client_range_advance(etcd);
 
     if (cli_now_ns() < etcd->progress_ns) return true;
     fprintf(stderr, "lockstep: %s: %s of %s keys%s\n", etcd->cli->command->name, show_count(etcd->keys),
@@ -226,11 +249,11 @@ static void etcd_client_lease_note(struct etcd_client *etcd, struct known_lease 
 bool etcd_client_next_key(struct etcd_client *etcd, struct slice *ret)
 {
     if (etcd->keys == etcd->keys_expected) return false;
-    if (!etcd_client_next_item(&etcd->unread, ret)) {
-        if (!etcd_client_page_read(etcd)) return false;
-        if (!etcd_client_next_item(&etcd->unread, ret))
+    while (!etcd_client_next_item(&etcd->unread, ret)) {
+        if (etcd->ranges.has_ended)
             return etcd_client_fail(etcd, LOCKSTEP_EPROTO,
                                     "it lists fewer keys than it counts; check that its members agree");
+        if (!etcd_client_page_read(etcd)) return false;
     }
 
     struct lockstep_wire_field key = etcd_client_field(*ret, KV_KEY);

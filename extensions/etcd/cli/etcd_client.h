@@ -10,6 +10,7 @@
 
 #include "base/slice.h"
 #include "cli/common/cli.h"
+#include "extensions/etcd/cli/key_ranges.h"
 #include "lockstep/wire.h"
 
 /* The numbers of fields, by message. */
@@ -33,6 +34,7 @@ struct etcd_client {
 
     /* Private. */
     struct lockstep_wire unread; /* the keys or leases in `response` that the caller has not got yet */
+    struct key_ranges ranges;
     struct buffer last_key, known_leases;
     uint64_t page_keys, leases_asked, progress_ns;
     uint64_t keys_ended; /* of `known_leases`, those whose lease has ended */

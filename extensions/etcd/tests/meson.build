@@ -19,6 +19,12 @@ test(
   env: test_env,
   timeout: 120,
 )
+test(
+  'etcd_key_ranges',
+  executable('test_etcd_key_ranges', 'unit/test_key_ranges.c', '../cli/key_ranges.c', dependencies: [dep_base, dep_unit]),
+  suite: 'unit',
+  env: test_env,
+)
 
 extension_tests += {
   'directory': meson.current_source_dir(),
