@@ -191,6 +191,11 @@ bool call_responses_write(const struct machine_under_test *machine, const struct
     const bool is_command = method->kind == LOCKSTEP_METHOD_COMMAND;
     if (is_command && result.number == 0) return call_response_write(machine, method, result.head, to, why);
 
+    const struct slice type = {method->response_type.at, method->response_type.count};
+    struct slice ahead = result.body;
+    for (struct kit_message part; !is_command && machine->transcoder != NULL && kit_message_take(&ahead, &part);)
+        if (part.number == CHILD_STEP_RESPONSE) json_process_prefetch(machine->transcoder, type, part.body);
+
     bool is_valid = true;
     for (struct kit_message part; !is_command && kit_message_take(&result.body, &part);)
         if (part.number == CHILD_STEP_RESPONSE) is_valid &= call_response_write(machine, method, part.body, to, why);

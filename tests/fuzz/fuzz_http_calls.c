@@ -14,6 +14,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 void __wrap__mark_point(const char *file, int line);
+void json_process_prefetch(struct transcoder *transcoder, struct slice type, struct slice message);
 
 static struct rig rig;
 
@@ -29,6 +30,11 @@ struct transcode_module json_process_module;
 __attribute__((constructor)) static void transcoder_link(void)
 {
     json_process_module = transcode_module_1;
+}
+
+void json_process_prefetch(struct transcoder *transcoder, struct slice type, struct slice message)
+{
+    (void)transcoder, (void)type, (void)message;
 }
 
 static void server_open(void)

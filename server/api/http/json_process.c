@@ -5,7 +5,7 @@
  * Crafted JSON can make the protobuf library crash, or use excessive time or memory. In a separate process, that
  * fails one call instead of the node (SV14 in server/api/README.md). This file has both sides. The parent sends one
  * request at a time, called an order, and waits for the result. The first order loads the service's descriptors, and
- * each later order converts one message.
+ * each later order converts one message, or all that json_process_prefetch() has announced.
  *
  * Malicious input may have compromised the child, so the parent validates every result, and enforces the time limit. */
 #include "server/api/http/json_process.h"
@@ -26,6 +26,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/buffer.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner/confinement.h"
@@ -40,11 +41,16 @@ enum {
     JSON_BYTES_PER_MS = 1024,
     JSON_POLL_MS = 20,
     JSON_POLLS_MAX = 60000 / JSON_POLL_MS, /* wall-clock limit, for a child that blocks */
+
+    /* Messages beyond these limits are converted one by one. */
+    JSON_BATCH_MESSAGE_BYTES_MAX = 16 << 10,
+    JSON_BATCH_BYTES_MAX = 16 * JSON_PREFETCH_BYTES, /* each message also has a header and its type's name */
+    JSON_BATCH_LINES_BYTES_MAX = 1 << 20,
 };
 
 /* The type's name and the input follow. */
 struct json_order {
-    enum { ORDER_OPEN, ORDER_TO_PROTOBUF, ORDER_TO_JSON } kind;
+    enum { ORDER_OPEN, ORDER_TO_PROTOBUF, ORDER_TO_JSON, ORDER_BATCH_TO_JSON } kind;
     uint32_t type_bytes;
     uint64_t input_bytes, json_bytes_max;
 };
@@ -55,6 +61,12 @@ struct json_result {
     uint64_t bytes;
 };
 
+/* The input of ORDER_BATCH_TO_JSON is a sequence of these, each followed by the type's name and the message. The output
+ * has a line for each, which is empty if the conversion has failed. It may end early. */
+struct json_batch_entry {
+    uint32_t type_bytes, message_bytes;
+};
+
 struct json_process {
     pid_t pid; /* 0 = none runs */
     int socket;
@@ -62,9 +74,22 @@ struct json_process {
     uint64_t limit_ms, began_ms; /* of the current order, in the child's CPU time */
     unsigned polls;              /* how often poll() has timed out during the current order */
     uint8_t *output;             /* the last result; valid until the next order */
+    struct buffer batch;         /* the announced messages that to_json() has not been called for */
+    struct buffer lines;         /* their JSON, once the batch is converted */
+    bool is_batch_converted;
     size_t descriptors_bytes;
     uint8_t descriptors[];
 };
+
+/* Read the first entry of a batch, and return its size. */
+static size_t json_batch_peek(struct slice batch, struct slice *ret_type, struct slice *ret_message)
+{
+    struct json_batch_entry entry;
+    memcpy(&entry, batch.data, sizeof entry);
+    *ret_type = (struct slice){batch.data + sizeof entry, entry.type_bytes};
+    *ret_message = (struct slice){ret_type->data + entry.type_bytes, entry.message_bytes};
+    return sizeof entry + entry.type_bytes + entry.message_bytes;
+}
 
 /* --- the child --- */
 
@@ -132,6 +157,31 @@ static int json_child_to_protobuf(const struct transcode_module *module, struct 
                                why);
 }
 
+static int json_child_batch_to_json(const struct transcode_module *module, struct transcoder *transcoder,
+                                    struct slice batch, struct slice *ret, char why[TRANSCODE_WHY_BYTES])
+{
+    static struct buffer lines;
+    if (lines.limit_bytes == 0) buffer_open(&lines, JSON_BATCH_LINES_BYTES_MAX);
+    buffer_clear(&lines);
+
+    while (batch.size > 0) {
+        struct slice type, message, json;
+        const size_t entry_bytes = json_batch_peek(batch, &type, &message);
+        batch = slice_between(batch.data + entry_bytes, batch.data + batch.size);
+
+        const int rc = module->to_json(transcoder, type, message, lines.limit_bytes, &json, why);
+        if (rc == LOCKSTEP_ENOMEM) return rc;
+        if (rc != 0) json = slice_of("");
+        if (buffer_claim(&lines, json.size + 1) == NULL) break;
+
+        (void)buffer_append(&lines, json.data, json.size);
+        (void)buffer_append(&lines, "\n", 1);
+    }
+
+    *ret = slice_of_buffer(&lines);
+    return 0;
+}
+
 void json_process_main(int argc, char **argv)
 {
     char why[TRANSCODE_WHY_BYTES];
@@ -162,6 +212,8 @@ void json_process_main(int argc, char **argv)
             rc = module->open(input, &transcoder, why);
         else if (order.kind == ORDER_TO_JSON)
             rc = module->to_json(transcoder, type, input, order.json_bytes_max, &output, why);
+        else if (order.kind == ORDER_BATCH_TO_JSON)
+            rc = json_child_batch_to_json(module, transcoder, input, &output, why);
         else
             rc = json_child_to_protobuf(module, transcoder, type, input, &output, why);
 
@@ -327,6 +379,8 @@ static void json_process_close(struct transcoder *transcoder)
     struct json_process *process = (struct json_process *)transcoder;
     if (process == NULL) return;
     json_process_kill(process);
+    buffer_close(&process->lines);
+    buffer_close(&process->batch);
     free(process->output);
     free(process);
 }
@@ -337,6 +391,8 @@ static int json_process_open(struct slice descriptors, struct transcoder **ret, 
     if (process == NULL) return text_fail(LOCKSTEP_ENOMEM, why, TRANSCODE_WHY_BYTES, "out of memory");
     process->descriptors_bytes = descriptors.size;
     memcpy(process->descriptors, descriptors.data, descriptors.size);
+    buffer_open(&process->batch, JSON_BATCH_BYTES_MAX);
+    buffer_open(&process->lines, JSON_BATCH_LINES_BYTES_MAX);
 
     int rc = json_process_prepare(process, 0, why);
     if (rc == 0)
@@ -360,9 +416,61 @@ static int json_process_to_protobuf(struct transcoder *transcoder, struct slice 
     return json_process_convert(transcoder, (struct json_order){.kind = ORDER_TO_PROTOBUF}, type, json, ret, why);
 }
 
+void json_process_prefetch(struct transcoder *transcoder, struct slice type, struct slice message)
+{
+    struct json_process *process = (struct json_process *)transcoder;
+    if (process->is_batch_converted) buffer_clear(&process->batch);
+    process->is_batch_converted = false;
+
+    const struct json_batch_entry entry = {(uint32_t)type.size, (uint32_t)message.size};
+    if (message.size > JSON_BATCH_MESSAGE_BYTES_MAX) return;
+    if (buffer_claim(&process->batch, sizeof entry + type.size + message.size) == NULL) return;
+
+    (void)buffer_append(&process->batch, &entry, sizeof entry);
+    (void)buffer_append(&process->batch, type.data, type.size);
+    (void)buffer_append(&process->batch, message.data, message.size);
+}
+
+/* If the batch fails, each message gets an order of its own, so only the one that is to blame gets an error. */
+static void json_process_convert_batch(struct json_process *process)
+{
+    const struct json_order order = {.kind = ORDER_BATCH_TO_JSON};
+    char why[TRANSCODE_WHY_BYTES];
+    struct slice lines;
+
+    process->is_batch_converted = true;
+    buffer_clear(&process->lines);
+    if (json_process_convert((struct transcoder *)process, order, slice_of(""), slice_of_buffer(&process->batch),
+                             &lines, why) == 0)
+        (void)buffer_append(&process->lines, lines.data, lines.size);
+}
+
+/* Return the JSON of a message if it is the next of the batch, and has been converted. Otherwise it is empty. */
+static struct slice json_process_take_prefetched(struct json_process *process, struct slice type, struct slice message)
+{
+    if (buffer_count(&process->batch) == 0) return slice_of("");
+    if (!process->is_batch_converted) json_process_convert_batch(process);
+
+    struct slice next_type, next_message;
+    const size_t entry_bytes = json_batch_peek(slice_of_buffer(&process->batch), &next_type, &next_message);
+    if (!slice_equals(type, next_type) || !slice_equals(message, next_message)) return slice_of("");
+    buffer_consume(&process->batch, entry_bytes);
+
+    struct slice rest = slice_of_buffer(&process->lines);
+    const struct slice json = slice_split(&rest, '\n');
+    buffer_consume(&process->lines, buffer_count(&process->lines) - rest.size);
+    return json;
+}
+
 static int json_process_to_json(struct transcoder *transcoder, struct slice type, struct slice message,
                                 size_t json_bytes_max, struct slice *ret, char why[TRANSCODE_WHY_BYTES])
 {
+    const struct slice json = json_process_take_prefetched((struct json_process *)transcoder, type, message);
+    if (json.size > 0 && json.size <= json_bytes_max) {
+        *ret = json;
+        return 0;
+    }
+
     const struct json_order order = {.kind = ORDER_TO_JSON, .json_bytes_max = json_bytes_max};
     return json_process_convert(transcoder, order, type, message, ret, why);
 }

@@ -9,6 +9,7 @@
 enum {
     JSON_BYTES_MAX = 256 << 20,       /* of a result */
     JSON_LARGE_INPUT_BYTES = 4 << 20, /* larger inputs get a new process with a higher memory limit */
+    JSON_PREFETCH_BYTES = 32 << 10,
 };
 
 /* Each transcoder has a process, and each function blocks until that process has answered. Input that crashes the
@@ -16,6 +17,11 @@ enum {
  * now.
  * Thread: the one that has opened the transcoder, because the process dies with that thread. */
 extern const struct transcode_module json_process_module;
+
+/* Announce a later call of to_json() with this type and message, which are copied. The first such call converts all
+ * announced messages in one exchange with the process. This is only a hint: it never changes a result, and it helps
+ * only if the calls come in the same order. Announce about JSON_PREFETCH_BYTES at a time, then convert them all. */
+void json_process_prefetch(struct transcoder *transcoder, struct slice type, struct slice message);
 
 /* Cap the memory of every transcoder process, regardless of input size. Call before any transcoder is opened. */
 void json_process_limit_memory(size_t bytes);

@@ -97,6 +97,14 @@ static int json_line_add(struct json_job *job, struct slice json)
     return text_fail(LOCKSTEP_ETOOBIG, job->why, sizeof job->why, "the messages are too large");
 }
 
+/* Take the next of a sequence of length-prefixed responses. The loop has already checked the lengths. */
+static struct slice json_response_take(struct slice *input)
+{
+    const struct slice message = {input->data + GRPC_PREFIX_BYTES, grpc_prefix_length((const uint8_t *)input->data)};
+    *input = slice_between(message.data + message.size, input->data + input->size);
+    return message;
+}
+
 /* Convert a job's input. Returns the value for job->error. */
 static int json_job_run(struct json_thread *thread, struct json_job *job)
 {
@@ -115,11 +123,12 @@ static int json_job_run(struct json_thread *thread, struct json_job *job)
         return text_fail(LOCKSTEP_ENOMEM, job->why, sizeof job->why, "out of memory");
     }
 
-    /* The input is a sequence of length-prefixed responses. The loop has already checked the lengths. */
+    for (struct slice rest = input; job->form != JSON_RESPONSE && rest.size > 0;)
+        json_process_prefetch(thread->transcoder, job->method.response_type, json_response_take(&rest));
+
     int rc = 0;
     while (rc == 0 && input.size > 0) {
-        const struct slice message = {input.data + GRPC_PREFIX_BYTES, grpc_prefix_length((const uint8_t *)input.data)};
-        input = (struct slice){message.data + message.size, input.size - GRPC_PREFIX_BYTES - message.size};
+        const struct slice message = json_response_take(&input);
         rc = json_process_module.to_json(thread->transcoder, job->method.response_type, message, job->json_bytes_max,
                                          &output, job->why);
         if (rc == 0) rc = json_line_add(job, output);

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "server/api/http/http.h"
+#include "server/api/http/json_process.h"
 #include "statemachine/runner/step.h"
 #include "tests/support/clock.h"
 #include "tests/unit/server/api/rig.h"
@@ -59,6 +60,11 @@ static void linked_close(struct transcoder *transcoder)
 }
 
 const struct transcode_module json_process_module = {linked_open, linked_close, held_to_protobuf, held_to_json};
+
+void json_process_prefetch(struct transcoder *transcoder, struct slice type, struct slice message)
+{
+    (void)transcoder, (void)type, (void)message;
+}
 
 static void table_make(void)
 {

@@ -227,6 +227,46 @@ TEST(the_process_is_confined_and_its_death_between_two_calls_costs_no_error) /* 
     assert_json(BYTES(""), "{}");
 }
 
+static void prefetch(struct slice message)
+{
+    json_process_prefetch(transcoder, BYTES("shapes.Shape"), message);
+}
+
+TEST(a_prefetch_changes_no_result)
+{
+    const struct slice first = BYTES("\x1a\x01x"), garbage = BYTES("\x1a\x05z"), last = BYTES("\x1a\x01y");
+    prefetch(first);
+    prefetch(garbage);
+    prefetch(last);
+    prefetch(last);
+    prefetch(first);
+
+    assert_json(BYTES("\x1a\x01z"), "{\"name\":\"z\"}"); /* was not announced */
+    ck_assert_int_eq(module->to_json(transcoder, BYTES("shapes.None"), first, 99, &result, why), LOCKSTEP_EINVAL);
+    assert_json(first, "{\"name\":\"x\"}");
+    ck_assert_int_eq(to_json(garbage), LOCKSTEP_EINVAL);
+    assert_json(last, "{\"name\":\"y\"}");
+    ck_assert_int_eq(module->to_json(transcoder, BYTES("shapes.Shape"), last, 5, &result, why), LOCKSTEP_ETOOBIG);
+
+    /* The rest of that batch is abandoned. */
+    prefetch(last);
+    assert_json(last, "{\"name\":\"y\"}");
+}
+
+TEST(messages_beyond_the_limits_of_a_batch_are_converted_too)
+{
+    enum { NAME_BYTES = 10000, MESSAGES = 60 };
+    front -= NAME_BYTES;
+    memset(front, 1, NAME_BYTES); /* each becomes \u0001 */
+    wrap(BYTES("\x1a"));
+
+    for (int i = 0; i < MESSAGES; i++) prefetch(written());
+    for (int i = 0; i < MESSAGES; i++) {
+        ck_assert_int_eq(to_json(written()), 0);
+        ck_assert_uint_eq(result.size, strlen("{\"name\":\"\"}") + strlen("\\u0001") * NAME_BYTES);
+    }
+}
+
 TEST(a_deep_message_is_refused)
 {
     for (int depth = 0; depth < 100000; depth++) wrap(BYTES("\x0a"));
