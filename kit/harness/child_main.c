@@ -37,6 +37,10 @@
  * about CHECK_NS_PER_COMMAND for each command. */
 enum { CHECKS_FREE_NS = 200000000, CHECK_NS_PER_COMMAND = 300 };
 
+/* In a script, tables are compared with their indexes after each of the first commands. The distance then grows with
+ * the position, because each comparison reads all rows. This does not apply if the author has an invariant. */
+enum { TABLE_CHECKS_FREE = 1024, TABLE_CHECKS_PER_DOUBLING = 16 };
+
 static struct {
     int socket;
     struct child_page *page;
@@ -131,16 +135,28 @@ static void wrap_check_and_schedule(log_position position)
         position + (self.page->orders.check_distance != 0 ? self.page->orders.check_distance : affordable);
 }
 
+/* Depends only on the position, so that every run of a script has the same result. */
+static bool wrap_script_check_is_due(log_position position)
+{
+    const struct lockstep_managed *managed = runtime_definition(unwrapped, RUNTIME_MANAGED);
+    if (managed == NULL || LOCKSTEP_HAS(managed, invariant) || position <= TABLE_CHECKS_FREE) return true;
+
+    log_position power = TABLE_CHECKS_FREE;
+    while (power <= position / 2) power *= 2;
+    return position % (power / TABLE_CHECKS_PER_DOUBLING) == 0;
+}
+
 /* Run the invariant check for the command that has just completed. If the check is not due yet in a real log, record
  * the omission, so that seek.c knows that the interval has to be narrowed down. */
 static void wrap_end_command(void)
 {
-    if (!self.page->setup.is_unwrapped)
-        wrap_check_invariant(self.position);
-    else if (self.position >= self.check_position)
+    if (!self.page->setup.is_unwrapped) {
+        if (wrap_script_check_is_due(self.position)) wrap_check_invariant(self.position);
+    } else if (self.position >= self.check_position) {
         wrap_check_and_schedule(self.position);
-    else if (self.page->broken.position == 0)
+    } else if (self.page->broken.position == 0) {
         self.page->checks.left_out = self.position;
+    }
 }
 
 /* A runtime passes its own copies to the user's code, so only a plain state machine can keep a payload. */

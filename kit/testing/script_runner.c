@@ -396,6 +396,7 @@ static bool script_runner_record(struct script_runner *runner, struct interactio
     if (runner->machine->info.is_managed && interaction->kind >= LOCKSTEP_TICK) interaction_check_tick(interaction);
 
     kit_append(&runner->history, BYTES_OF(*interaction));
+    if (interaction->kind != INTERACTION_QUERY) runner->changes_end = HISTORY_COUNT(*runner);
     return true;
 }
 
@@ -548,9 +549,7 @@ static bool script_runner_work(struct script_runner *runner, const struct line *
 /* Whether the script's clock has moved since the last command or tick. */
 static bool script_runner_has_idled(const struct script_runner *runner)
 {
-    size_t at = HISTORY_COUNT(*runner);
-    while (at > 0 && HISTORY(*runner)[at - 1].kind == INTERACTION_QUERY) at--;
-
+    const size_t at = runner->changes_end;
     return runner->now.time_ns > (at > 0 ? HISTORY(*runner)[at - 1].stamp.time_ns : SCRIPT_START_NS);
 }
 
@@ -636,6 +635,7 @@ void script_runner_forget(struct script_runner *runner)
 {
     for (size_t i = 0; i < HISTORY_COUNT(*runner); i++) interaction_close(&HISTORY(*runner)[i]);
     buffer_close(&runner->history);
+    runner->changes_end = 0;
     runner->tick_ns = 0;
     runner->has_tick_failed = false;
 }

@@ -59,6 +59,7 @@ struct script_runner {
     const struct machine_under_test *machine;
     struct child_process child;
     struct buffer history; /* of struct interaction; a call that failed has no interaction */
+    size_t changes_end;    /* the place in the history after the last command or tick; only queries follow */
     struct child_stamp now;
     char client[COMMAND_CLIENT_BYTES_MAX]; /* of the line that is being run */
     uint64_t tick_ns;                      /* of the last tick */

@@ -6,6 +6,7 @@ LOCKSTEP_TABLE_ROWS   the size of the table in LargeTable (default: 300,000; at 
 
 import itertools
 import os
+import pathlib
 import shutil
 import threading
 import time
@@ -13,7 +14,7 @@ from concurrent import futures
 
 import grpc
 
-from harness import settings
+from harness import process, settings
 from harness.case import main, say
 from harness.cluster import until
 from test_languages import LanguageCase
@@ -66,6 +67,45 @@ class Upgrades(OrdersCase):
         self.lockstep("propose", "put 999999 5 999999")
         self.lockstep("dead-letters", "--again", "all")
         until(lambda: self.count(999999) == b"1", settings.timeout(60), "the index is built")
+
+
+class Scripts(OrdersCase):
+    SOURCE = """
+        #include <lockstep/table.h>
+
+        static unsigned long reads;
+
+        static bool row_keys(struct lockstep_index_keys *keys, const void *row)
+        {
+            struct lockstep_key key = {0};
+            lockstep_key_int(&key, ++reads > STABLE_READS);
+            lockstep_index_add(keys, lockstep_key_bytes(&key));
+            return true;
+        }
+
+        static const struct lockstep_index_spec by_key = {.name = "key", .keys = row_keys};
+        static const struct lockstep_table_spec rows = {.name = "row", .indexes = {&by_key}};
+        static const struct lockstep_schema schema = {.size = sizeof schema, .tables = {&rows}};
+
+        static int apply(struct lockstep_state *state, struct lockstep_bytes id)
+        {
+            return !lockstep_table_put(state, &rows, id, id, NULL);
+        }
+
+        LOCKSTEP_MANAGED("rows", "1", .apply = apply, .schema = &schema);
+    """
+
+    def test_a_long_script_compares_indexes_ever_more_rarely(self):
+        """The index function changes after STABLE_READS calls. The first 1,024 commands need 525,000 of them, and a
+        comparison after every command would need 2 million."""
+        source = pathlib.Path(self.directory, "rows.c")
+        source.write_text(self.SOURCE)
+        script = "".join(f"row{number}\n" for number in range(2000)).encode()
+
+        for stable_reads, expected_code in ((540_000, 1), (600_000, 0)):
+            plugin = build(source, f"{self.directory}/rows.so", f"-DSTABLE_READS={stable_reads}")
+            code, _, errors = process.run([settings.PROGRAM, "machine", "run", plugin], stdin=script)
+            self.assertEqual((code, "row.key" in errors), (expected_code, expected_code == 1), errors)
 
 
 class Wrapper(LanguageCase):
