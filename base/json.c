@@ -10,7 +10,8 @@
 #include "base/assert.h"
 #include "base/text.h"
 
-enum { REPLACEMENT_CHARACTER = 0xfffd };
+enum { REPLACEMENT_CHARACTER = 0xfffd, BLOCK_BYTES = 16 };
+enum { BASE64_CHUNK_BYTES = 3 * 256 }; /* a multiple of 3, so that only the last chunk is padded */
 
 struct json json_to(FILE *file)
 {
@@ -25,9 +26,58 @@ struct json json_to_buffer(struct buffer *buffer)
 static void json_put(struct json *json, const void *bytes, size_t count)
 {
     if (json->file != NULL)
-        fwrite(bytes, 1, count, json->file);
+        fwrite_unlocked(bytes, 1, count, json->file);
     else
         (void)buffer_append(json->buffer, bytes, count);
+}
+
+static bool json_is_plain_ascii(uint8_t byte)
+{
+    return byte >= ' ' && byte < 0x7f && byte != '"' && byte != '\\';
+}
+
+/* The loop has no early exit, so that the compiler uses vector instructions. */
+static bool json_block_is_plain_ascii(const uint8_t block[BLOCK_BYTES])
+{
+    uint8_t is_plain = 1;
+    for (size_t i = 0; i < BLOCK_BYTES; i++) is_plain &= json_is_plain_ascii(block[i]);
+    return is_plain != 0;
+}
+
+/* Return how many of the first bytes can be written unchanged. */
+static size_t json_plain_bytes(const uint8_t *bytes, size_t count)
+{
+    for (size_t i = 0;;) {
+        while (count - i >= BLOCK_BYTES && json_block_is_plain_ascii(bytes + i)) i += BLOCK_BYTES;
+        while (i < count && json_is_plain_ascii(bytes[i])) i++;
+        if (i == count) return i;
+
+        /* JSON allows DEL and U+0080 to U+009F unescaped, but a terminal may interpret them. */
+        const size_t size = text_utf8_bytes(bytes + i, count - i);
+        if (size < 2 || (bytes[i] == 0xc2 && bytes[i + 1] < 0xa0)) return i;
+        i += size;
+    }
+}
+
+/* Write the first character in its escaped form, and return its size. */
+static size_t json_put_escaped(struct json *json, const uint8_t *bytes, size_t count)
+{
+    char text[8] = "\\u00";
+    const size_t size = text_utf8_bytes(bytes, count);
+
+    if (size == 0) {
+        json_put(json, text, text_utf8_write(text, REPLACEMENT_CHARACTER));
+        return 1;
+    }
+
+    if (bytes[0] == '"' || bytes[0] == '\\' || bytes[0] == '\n') {
+        text[1] = bytes[0] == '\n' ? 'n' : (char)bytes[0];
+        json_put(json, text, 2);
+    } else {
+        /* In all control characters, the last byte equals the code point. */
+        json_put(json, text, (size_t)(text_write_hex(text + strlen(text), bytes + size - 1, 1) - text));
+    }
+    return size;
 }
 
 /* Write a quoted, escaped string. Invalid UTF-8 is replaced, so the output is valid JSON for any bytes. */
@@ -35,23 +85,10 @@ static void json_put_string(struct json *json, const uint8_t *bytes, size_t coun
 {
     json_put(json, "\"", 1);
     for (size_t i = 0; i < count;) {
-        char text[8];
-        uint8_t first = bytes[i];
-        size_t size = text_utf8_bytes(bytes + i, count - i);
-
-        /* JSON allows DEL and U+0080 to U+009F unescaped, but a terminal may interpret them. In all control
-         * characters, the last byte equals the code point. */
-        bool is_control = first < ' ' || first == 0x7f || (size == 2 && first == 0xc2 && bytes[i + 1] < 0xa0);
-
-        if (size == 0)
-            json_put(json, text, text_utf8_write(text, REPLACEMENT_CHARACTER));
-        else if (first == '"' || first == '\\' || first == '\n')
-            json_put(json, text, (size_t)snprintf(text, sizeof text, "\\%c", first == '\n' ? 'n' : first));
-        else if (is_control)
-            json_put(json, text, (size_t)snprintf(text, sizeof text, "\\u%04x", bytes[i + size - 1]));
-        else
-            json_put(json, bytes + i, size);
-        i += size > 0 ? size : 1;
+        const size_t plain_bytes = json_plain_bytes(bytes + i, count - i);
+        json_put(json, bytes + i, plain_bytes);
+        i += plain_bytes;
+        if (i < count) i += json_put_escaped(json, bytes + i, count - i);
     }
     json_put(json, "\"", 1);
 }
@@ -97,7 +134,6 @@ void json_end(struct json *json)
 
     json->comma = false;
     json_put(json, "\n", 1);
-    if (json->file != NULL) fflush(json->file);
 }
 
 void json_text(struct json *json, const char *key, const char *text)
@@ -162,7 +198,8 @@ void json_id(struct json *json, const char *key, uint64_t id)
 
 void json_bytes(struct json *json, const char *key, const uint8_t *bytes, size_t count)
 {
-    if (text_is_utf8(bytes, count)) {
+    const size_t plain_bytes = json_plain_bytes(bytes, count);
+    if (plain_bytes == count || text_is_utf8(bytes + plain_bytes, count - plain_bytes)) {
         json_value_begin(json, key);
         json_put_string(json, bytes, count);
         return;
@@ -173,11 +210,11 @@ void json_bytes(struct json *json, const char *key, const uint8_t *bytes, size_t
     json_value_begin(json, name);
 
     json_put(json, "\"", 1);
-    for (size_t i = 0; i < count; i += 3) {
-        char digits[4];
-        size_t group_bytes = count - i < 3 ? count - i : 3;
-        text_write_base64(digits, bytes + i, group_bytes);
-        json_put(json, digits, sizeof digits);
+    for (size_t i = 0; i < count; i += BASE64_CHUNK_BYTES) {
+        char digits[BASE64_CHUNK_BYTES / 3 * 4];
+        size_t chunk_bytes = count - i < BASE64_CHUNK_BYTES ? count - i : BASE64_CHUNK_BYTES;
+        text_write_base64(digits, bytes + i, chunk_bytes);
+        json_put(json, digits, (chunk_bytes + 2) / 3 * 4);
     }
     json_put(json, "\"", 1);
 }

@@ -24,7 +24,7 @@ struct json json_to_buffer(struct buffer *buffer);
 /* key  the field's name; NULL for the outermost value and in arrays. The same for all functions below. */
 void json_object(struct json *json, const char *key);
 void json_array(struct json *json, const char *key);
-/* Close the innermost object or array. Closing the outermost ends the line and flushes. */
+/* Close the innermost object or array. Closing the outermost ends the line, but does not flush a file. */
 void json_end(struct json *json);
 void json_text(struct json *json, const char *key, const char *text);
 /* The same for a text that may contain zero bytes. */

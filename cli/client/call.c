@@ -36,6 +36,7 @@ struct caller {
     bool has_ended;
     bool may_continue; /* the handler has answered, so later lines may be sent */
     int exit_code;
+    struct buffer streamed; /* the responses that have not been printed, each after its size_t size */
 };
 
 /* --- the list of methods --- */
@@ -88,19 +89,45 @@ static void caller_print_line(const struct caller *caller, struct slice text)
 }
 
 /* Print one response of a stream. */
-static void caller_print_streamed(void *context, struct slice response)
+static void caller_print_streamed(struct caller *caller, struct slice response)
 {
-    struct caller *caller = context;
     struct slice json;
     if (caller->has_ended || !caller_transcode_response(caller, response, &json)) return;
 
     if (caller->cli->json)
-        output_print(OUTPUT(Called, .line = caller->line, .outcome = "applied", .response = caller_output_json(json)));
+        output_print_item(
+            OUTPUT(Called, .line = caller->line, .outcome = "applied", .response = caller_output_json(json)));
     else
         caller_print_line(caller, json);
 
-    (void)fflush(stdout);
     if (!output_is_read(false)) caller->has_ended = true;
+}
+
+static void caller_print_collected(struct caller *caller)
+{
+    for (size_t bytes = 0; buffer_count(&caller->streamed) > 0;) {
+        const uint8_t *next = buffer_bytes(&caller->streamed);
+        memcpy(&bytes, next, sizeof bytes);
+        caller_print_streamed(caller, slice_of_bytes(next + sizeof bytes, bytes));
+        buffer_consume(&caller->streamed, sizeof bytes + bytes);
+    }
+
+    if (fflush(stdout) != 0 && !output_is_read(false)) caller->has_ended = true;
+}
+
+/* Collect the responses that arrive together, so that they share an exchange with the transcoder, and a write. */
+static void caller_collect(void *context, struct slice response)
+{
+    struct caller *caller = context;
+    if (buffer_claim(&caller->streamed, sizeof response.size + response.size) == NULL) caller_print_collected(caller);
+    if (buffer_claim(&caller->streamed, sizeof response.size + response.size) == NULL) {
+        caller_print_streamed(caller, response);
+        return;
+    }
+
+    (void)buffer_append(&caller->streamed, &response.size, sizeof response.size);
+    (void)buffer_append(&caller->streamed, response.data, response.size);
+    json_process_prefetch(caller->transcoder, caller->method->response, response);
 }
 
 /* json  the response; empty if there is none */
@@ -149,6 +176,7 @@ static void caller_ended(void *context, const struct lockstep_result *result,
                          const struct lockstep_unary_details *details)
 {
     struct caller *caller = context;
+    caller_print_collected(caller);
     if (caller->has_ended) return;
     caller->has_ended = true;
 
@@ -197,16 +225,18 @@ static int caller_send(struct caller *caller, struct slice json)
     const struct lockstep_unary_request request = {
         .method = method->name, .request = message.data, .request_bytes = message.size, .idempotency_key = caller->key};
     if (method->streams_responses)
-        rc = client_call_streaming(caller->client, &request, caller_print_streamed, caller_ended, caller);
+        rc = client_call_streaming(caller->client, &request, caller_collect, caller_ended, caller);
     else
         rc = lockstep_client_call(caller->client, &request, caller_ended, caller);
     if (rc != 0) return cli_fail(caller->cli, cli_error_exit(rc), caller->what, "", "%s", lockstep_error_text(rc));
 
     /* A stream may be silent for long, which is no reason for a message. */
     if (!method->streams_responses) cli_wait(caller->cli, caller->client);
-    while (!caller->has_ended)
+    while (!caller->has_ended) {
         if (lockstep_client_poll(caller->client, -1) != 0)
             return cli_fail(caller->cli, EXIT_FAILED, "poll", "", "epoll is not available");
+        caller_print_collected(caller);
+    }
     return caller->exit_code;
 }
 
@@ -269,6 +299,7 @@ static int caller_run(struct cli *cli)
     if (rc != EXIT_OK) return rc;
 
     struct served_methods methods;
+    buffer_open(&caller.streamed, JSON_PREFETCH_BYTES);
     rc = methods_fetch(cli, caller.client, &methods);
     if (rc == EXIT_OK && cli->word_count == 0)
         caller_list(cli, &methods);
@@ -278,6 +309,7 @@ static int caller_run(struct cli *cli)
     lockstep_client_close(caller.client);
     json_process_module.close(caller.transcoder);
     methods_close(&methods);
+    buffer_close(&caller.streamed);
     return rc;
 }
 

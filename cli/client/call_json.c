@@ -41,7 +41,7 @@ static void call_json_fetch(const struct cli *cli, struct slice symbol)
         (void)json_process_module.open(slice_of_buffer(&known.set), &known.transcoder, why);
 }
 
-/* The full name of the type of a method's request or response, with a leading '.'; empty if it is not known. */
+/* The full name of the type of a method's request or response; empty if it is not known. */
 static struct slice call_json_type(const struct cli *cli, const char *path, enum call_part part)
 {
     char name[LOCKSTEP_METHOD_PATH_BYTES_MAX + 3];
@@ -49,6 +49,11 @@ static struct slice call_json_type(const struct cli *cli, const char *path, enum
         (size_t)snprintf(name, sizeof name, " %.*s ", LOCKSTEP_METHOD_PATH_BYTES_MAX, path + (path[0] == '/'));
     const struct slice symbol = {name + 1, bytes - 2};
     for (char *slash; (slash = strchr(name, '/')) != NULL;) *slash = '.';
+
+    if (known.set.limit_bytes == 0) {
+        buffer_open(&known.set, CALL_JSON_BYTES_MAX);
+        buffer_open(&known.asked, CALL_JSON_BYTES_MAX);
+    }
 
     if (cli_now_ns() >= known.fresh_until_ns) {
         buffer_clear(&known.set);
@@ -66,22 +71,30 @@ static struct slice call_json_type(const struct cli *cli, const char *path, enum
 
     const struct descriptor method = descriptors_find_symbol(slice_of_buffer(&known.set), symbol);
     if (method.kind != DESCRIBES_METHOD || known.transcoder == NULL) return (struct slice){0};
-    return descriptor_field(method.element,
-                            part == CALL_REQUEST ? DESCRIPTOR_METHOD_REQUEST : DESCRIPTOR_METHOD_RESPONSE);
+
+    struct slice type =
+        descriptor_field(method.element, part == CALL_REQUEST ? DESCRIPTOR_METHOD_REQUEST : DESCRIPTOR_METHOD_RESPONSE);
+    (void)slice_take(&type, ".");
+    return type;
+}
+
+void call_json_prefetch(const struct cli *cli, const char *path, enum call_part part, struct slice message)
+{
+    const struct slice type = call_json_type(cli, path, part);
+    if (type.size > 0) json_process_prefetch(known.transcoder, type, message);
 }
 
 struct slice call_json(const struct cli *cli, const char *path, enum call_part part, struct slice message)
 {
-    struct buffer *const buffers[] = {&known.set, &known.asked, &known.texts[part]}, *text = &known.texts[part];
+    struct buffer *text = &known.texts[part];
     struct slice json;
     char why[TRANSCODE_WHY_BYTES];
-    for (size_t i = 0; i < sizeof buffers / sizeof *buffers; i++)
-        if (buffers[i]->limit_bytes == 0) buffer_open(buffers[i], CALL_JSON_BYTES_MAX);
+    if (text->limit_bytes == 0) buffer_open(text, CALL_JSON_BYTES_MAX);
 
     const struct slice type = call_json_type(cli, path, part);
     buffer_clear(text);
-    if (type.size == 0 || json_process_module.to_json(known.transcoder, (struct slice){type.data + 1, type.size - 1},
-                                                      message, CALL_JSON_BYTES_MAX, &json, why) != 0)
+    if (type.size == 0 ||
+        json_process_module.to_json(known.transcoder, type, message, CALL_JSON_BYTES_MAX, &json, why) != 0)
         return message;
     return buffer_append(text, json.data, json.size) ? slice_of_buffer(text) : message;
 }

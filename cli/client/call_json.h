@@ -14,4 +14,7 @@ enum call_part { CALL_REQUEST, CALL_RESPONSE, CALL_PARTS };
  * conversion fails. May block to fetch descriptors from the node in --to. */
 struct slice call_json(const struct cli *cli, const char *path, enum call_part part, struct slice message);
 
+/* Announce a later call of call_json(), as json_process_prefetch() does. May block in the same way. */
+void call_json_prefetch(const struct cli *cli, const char *path, enum call_part part, struct slice message);
+
 #endif

@@ -127,12 +127,19 @@ void follow_print_bytes(const void *text, size_t count)
 
 void follow_count(struct follow *follow)
 {
+    if (follow->left == 1) (void)fflush(stdout); /* at the exit, a closed pipe would count as an error */
     follow->left = output_is_read(false) ? follow->left - 1 : 0;
     follow->said[0] = 0;
 }
 
 void follow_wait(struct follow *follow, const char *trouble, int fd, int timeout_ms)
 {
+    (void)fflush(stdout);
+    if (!output_is_read(false)) {
+        follow->left = 0;
+        return;
+    }
+
     if (trouble[0] != 0 && strncmp(trouble, follow->said, sizeof follow->said - 1) != 0) {
         snprintf(follow->said, sizeof follow->said, "%s", trouble);
         fprintf(stderr, "lockstep: %s: still trying: %s\n", follow->cli->command->name, trouble);
@@ -145,7 +152,7 @@ void follow_wait(struct follow *follow, const char *trouble, int fd, int timeout
     if (timeout_ms >= 0 && wait_ns > (uint64_t)timeout_ms * 1000000) wait_ns = (uint64_t)timeout_ms * 1000000;
     const struct timespec timeout = {.tv_sec = (time_t)(wait_ns / 1000000000), .tv_nsec = (long)(wait_ns % 1000000000)};
 
-    if (fflush(stdout) == 0) (void)wait_unless_ended(fds, 2, &timeout);
+    (void)wait_unless_ended(fds, 2, &timeout);
     if (!output_is_read((fds[1].revents & (POLLERR | POLLHUP)) != 0)) follow->left = 0;
 }
 
@@ -215,6 +222,7 @@ void follow_watch(struct follow *follow, struct lockstep_client *client, struct 
 
         bool was_heard = follow->heard_ns != 0;
         rc = lockstep_client_poll(client, 0);
+        if (follow->polled != NULL) follow->polled(follow);
         if (!was_heard && follow->heard_ns != 0 && follow->begun != NULL) follow->begun(follow);
     }
 

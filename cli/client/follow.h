@@ -20,9 +20,10 @@ struct follow {
     int exit_if_blocked;
 
     /* For follow_watch(). */
-    void (*begun)(struct follow *follow); /* NULL, or called once, when no later event can be missed */
-    uint64_t heard_ns;                    /* of the last response; 0 = none has come */
-    struct lockstep_bookmark next;        /* where a watch would resume */
+    void (*begun)(struct follow *follow);  /* NULL, or called once, when no later event can be missed */
+    void (*polled)(struct follow *follow); /* NULL, or called after the events that have arrived together */
+    uint64_t heard_ns;                     /* of the last response; 0 = none has come */
+    struct lockstep_bookmark next;         /* where a watch would resume */
     struct lockstep_result failure;
     char failure_text[1024];
 };

@@ -57,7 +57,7 @@ static void propose_print_json(const struct lockstep_result *result, uint64_t li
         output->text = result->text;
     }
 
-    output_print(output);
+    output_print_item(output);
 }
 
 static void print_reply(const struct cli *cli, const struct lockstep_result *result)

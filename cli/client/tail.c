@@ -15,6 +15,7 @@
 #include "cli/client/call_json.h"
 #include "cli/client/follow.h"
 #include "cli/common/entity_text.h"
+#include "server/api/http/json_process.h"
 #include "statemachine/runner/keys.h"
 
 enum { RESULTS = FOLLOW_FLAGS };
@@ -46,7 +47,7 @@ static void tail_show_json(uint64_t cluster_id, const struct lockstep_tail_recor
         command->code = result->code;
         if (result->reply != NULL) command->reply = output_bytes(result->reply, result->reply_bytes);
     }
-    output_print(output_command(command, shown));
+    output_print_item(output_command(command, shown));
 }
 
 static void tail_show_result(const struct lockstep_watched_command *result)
@@ -105,6 +106,77 @@ static void tail_show(struct follow *follow, uint64_t cluster_id, const struct l
     follow_count(follow);
 }
 
+/* --- commands that wait for the transcoder --- */
+
+/* Service calls that are available together share an exchange with the transcoder. Until then they are held back, and
+ * so are the commands between them. Each is this struct, followed by its client's name, its payload and its reply. */
+struct held_command {
+    uint64_t cluster_id;
+    struct lockstep_watched_command command;
+    bool has_result;
+};
+
+static struct buffer held_commands;
+
+/* Print the commands that are held back. Call this before waiting. */
+static void tail_show_held(struct follow *follow)
+{
+    for (struct slice rest = slice_of_buffer(&held_commands); rest.size > 0 && follow_should_continue(follow);) {
+        struct held_command held;
+        struct lockstep_tail_record *record = &held.command.record;
+        memcpy(&held, rest.data, sizeof held);
+
+        record->client = rest.data + sizeof held;
+        record->payload = record->client + strlen(record->client) + 1;
+        const uint8_t *reply = (const uint8_t *)record->payload + record->payload_bytes;
+        if (held.command.reply != NULL) held.command.reply = reply;
+
+        tail_show(follow, held.cluster_id, record, held.has_result ? &held.command : NULL);
+        rest = slice_between((const char *)reply + held.command.reply_bytes, rest.data + rest.size);
+    }
+    buffer_clear(&held_commands);
+}
+
+/* Returns false if there is no space for the command. */
+static bool tail_hold(const struct cli *cli, struct held_command held)
+{
+    const struct lockstep_watched_command *command = &held.command;
+    const struct lockstep_tail_record *record = &command->record;
+    const struct slice payload = slice_of_bytes(record->payload, record->payload_bytes);
+    if (command->reply == NULL) held.command.reply_bytes = 0;
+
+    const struct slice parts[] = {{(const char *)&held, sizeof held},
+                                  {record->client, strlen(record->client) + 1},
+                                  payload,
+                                  slice_of_bytes(command->reply, command->reply_bytes)};
+    if (buffer_claim(&held_commands, parts[0].size + parts[1].size + parts[2].size + parts[3].size) == NULL)
+        return false;
+    for (size_t i = 0; i < sizeof parts / sizeof *parts; i++)
+        (void)buffer_append(&held_commands, parts[i].data, parts[i].size);
+    if (record->kind != LOCKSTEP_COMMAND_CALL) return true;
+
+    const struct shown_command shown = show_command(record->kind, payload);
+    call_json_prefetch(cli, shown.method, CALL_REQUEST, shown.payload);
+    if (command->effect == LOCKSTEP_EFFECT_APPLIED && command->reply != NULL && command->code == 0)
+        call_json_prefetch(cli, shown.method, CALL_RESPONSE, parts[3]);
+    return true;
+}
+
+/* Print a command, now or with the next tail_show_held(). */
+static void tail_add(struct follow *follow, struct held_command held)
+{
+    const struct lockstep_tail_record *record = &held.command.record;
+    if (record->kind == LOCKSTEP_COMMAND_CALL || buffer_count(&held_commands) > 0) {
+        if (tail_hold(follow->cli, held)) return;
+        tail_show_held(follow);
+    }
+
+    if (follow_should_continue(follow))
+        tail_show(follow, held.cluster_id, record, held.has_result ? &held.command : NULL);
+}
+
+/* --- the two sources --- */
+
 /* Print records from shared memory until the loop is stopped. From lockstep_tail_next(), EUNAVAILABLE only means
  * that no record is ready. Returns the exit code. */
 static int tail_print(struct follow *follow, struct lockstep_tail *tail)
@@ -118,19 +190,22 @@ static int tail_print(struct follow *follow, struct lockstep_tail *tail)
         int rc = lockstep_tail_next(tail, &record, 0);
         lockstep_tail_status(tail, &status);
 
-        if (rc == 0) {
-            tail_show(follow, status.cluster_id, &record, NULL);
-        } else if (rc != LOCKSTEP_EUNAVAILABLE) {
+        if (rc == 0) tail_add(follow, (struct held_command){.cluster_id = status.cluster_id, .command.record = record});
+        if (rc != 0 || is_over) tail_show_held(follow);
+        if (!follow_should_continue(follow)) break;
+
+        if (rc != 0 && rc != LOCKSTEP_EUNAVAILABLE) {
             const char *advice = rc == LOCKSTEP_EUNREACHABLE && status.member_id != 0
                                      ? "or add --results, which needs only the client port"
                                      : "";
             return cli_fail(follow->cli, cli_error_exit(rc), "tail", advice, "%s", lockstep_tail_text(tail));
-        } else if (!is_over) {
+        }
+        if (is_over) return follow_timeout(follow);
+
+        if (rc != 0) {
             int fd = lockstep_tail_fd(tail), timeout_ms = lockstep_tail_timeout_ms(tail);
             follow_wait(follow, lockstep_tail_text(tail), fd, timeout_ms);
         }
-
-        if (is_over && follow->left > 0) return follow_timeout(follow);
     }
     return EXIT_OK;
 }
@@ -157,7 +232,7 @@ static int tail_by_memory(struct follow *follow)
 static void tail_command_came(void *follow, const struct lockstep_event *event)
 {
     if (follow_should_continue(follow))
-        tail_show(follow, event->at.cluster_id, &event->command->record, event->command);
+        tail_add(follow, (struct held_command){event->at.cluster_id, *event->command, .has_result = true});
 }
 
 static int tail_by_watch(struct follow *follow)
@@ -165,6 +240,8 @@ static int tail_by_watch(struct follow *follow)
     struct lockstep_client *client;
     int rc = cli_connect(follow->cli, &client);
     if (rc != EXIT_OK) return rc;
+
+    follow->polled = tail_show_held;
     follow_watch(follow, client, (struct lockstep_watch_options){.commands = true, .event = tail_command_came});
     lockstep_client_close(client);
     return follow_watch_exit(follow);
@@ -197,7 +274,10 @@ static int tail_run(struct cli *cli)
 
     bool needs_watch =
         cli->values[RESULTS] != NULL || tail_is_remote(cli->to != NULL ? cli->to : getenv("LOCKSTEP_ENDPOINTS"));
-    return needs_watch ? tail_by_watch(&follow) : tail_by_memory(&follow);
+    buffer_open(&held_commands, 2 * (size_t)JSON_PREFETCH_BYTES); /* about half of it is messages */
+    rc = needs_watch ? tail_by_watch(&follow) : tail_by_memory(&follow);
+    buffer_close(&held_commands);
+    return rc;
 }
 
 const struct command command_tail = {

@@ -90,7 +90,7 @@ static void watching_show(struct watching *w, const struct lockstep_event *event
     if (w->follow.cli->json) {
         Output__Event *output = event != NULL ? watching_output_event(w, event) : OUTPUT(Event, .position = 0);
         if (entity != NULL) output->entity = output_entity(entity);
-        output_print(output);
+        output_print_item(output);
     } else if (event != NULL) {
         watching_show_text(event, entity);
     } else {

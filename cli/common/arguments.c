@@ -35,6 +35,7 @@ static int error_print(const struct cli *cli, int code, const char *error, const
         return code;
     }
 
+    if (cli->json) (void)fflush(stdout); /* with 2>&1, the error must not land within a line */
     cli_complain(what, why, advice);
     if (cli->json) output_print_only(OUTPUT(Error, .error = error, .what = what, .text = why, .exit = code));
     return code;

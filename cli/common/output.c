@@ -77,15 +77,27 @@ void *output_grow(void *items, size_t count, size_t item_bytes)
     return is_full ? output_keep(items, count * item_bytes, (2 * count + 1) * item_bytes) : items;
 }
 
-void output_print_only(const void *message)
+static void output_write(const void *message)
 {
     struct json json = json_to(stdout);
     json_message(&json, NULL, message);
 }
 
+void output_print_only(const void *message)
+{
+    output_write(message);
+    (void)fflush(stdout);
+}
+
 void output_print(const void *message)
 {
-    output_print_only(message);
+    output_print_item(message);
+    (void)fflush(stdout);
+}
+
+void output_print_item(const void *message)
+{
+    output_write(message);
 
     while (output_blocks != NULL) {
         struct output_block *block = output_blocks;
@@ -266,7 +278,7 @@ const char *show_command_kind(uint32_t kind)
 }
 
 /* Return the size of the character at `at` if it is safe to print on a terminal, or 0 if it must be escaped. */
-static size_t plain_bytes(const uint8_t *at, const uint8_t *end)
+static inline size_t plain_bytes(const uint8_t *at, const uint8_t *end)
 {
     if (*at >= 0x20 && *at < 0x7f) return 1;
     size_t n = text_utf8_bytes(at, (size_t)(end - at));
@@ -326,29 +338,35 @@ void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count)
     }
 }
 
+/* Return the end of the characters from `at` on that need no escape within quotes. */
+static const uint8_t *word_plain_end(const uint8_t *at, const uint8_t *end)
+{
+    for (size_t n; at != end && *at >= ' ' && *at != '"' && *at != '\\' && (n = plain_bytes(at, end)) > 0;) at += n;
+    return at;
+}
+
 void show_word(FILE *to, const uint8_t *bytes, size_t count)
 {
     static const char specials[] = "\"\\\n\t", escapes[] = "\"\\nt";
     const uint8_t *at = bytes, *end = bytes + count;
 
     /* Quotes are needed only if the word is empty, or has a space or a character that must be escaped. */
-    for (size_t n; at != end && *at > ' ' && strchr(specials, *at) == NULL && (n = plain_bytes(at, end)) > 0;) at += n;
-    if (at == end && count > 0) {
+    if (count > 0 && word_plain_end(at, end) == end && memchr(bytes, ' ', count) == NULL) {
         fwrite(bytes, 1, count, to);
         return;
     }
 
     fputc('"', to);
-    for (at = bytes; at < end;) {
-        const char *special = memchr(specials, *at, strlen(specials));
-        size_t n = plain_bytes(at, end);
-        if (special != NULL)
-            fprintf(to, "\\%c", escapes[special - specials]);
-        else if (n == 0)
-            fprintf(to, "\\x%02x", *at);
-        else
-            fwrite(at, 1, n, to);
-        at += MAX(n, 1);
+    while (at < end) {
+        const uint8_t *plain_end = word_plain_end(at, end);
+        fwrite_unlocked(at, 1, (size_t)(plain_end - at), to);
+        if (plain_end == end) break;
+
+        const char *special = memchr(specials, *plain_end, strlen(specials));
+        char escape[4] = {'\\', special != NULL ? escapes[special - specials] : 'x'};
+        if (special == NULL) text_write_hex(escape + 2, plain_end, 1);
+        fwrite_unlocked(escape, 1, special != NULL ? 2 : 4, to);
+        at = plain_end + 1;
     }
     fputc('"', to);
 }

@@ -29,8 +29,10 @@ void *output_new(const ProtobufCMessageDescriptor *type, const void *fields);
 void *output_grow(void *items, size_t count, size_t item_bytes);
 const char *output_text(const char *text); /* a copy that lives until output_print() */
 ProtobufCBinaryData output_bytes(const void *bytes, size_t count);
-/* Print any protobuf message as a line, and free all that OUTPUT() has made. */
+/* Print any protobuf message as a line, flush it, and free all that OUTPUT() has made. */
 void output_print(const void *message);
+/* The same without the flush, for one of many lines. The caller flushes before it waits, as it does for text. */
+void output_print_item(const void *message);
 /* Like output_print(), but free nothing. Use this if the message is needed later, or another one is still being
  * built. */
 void output_print_only(const void *message);

@@ -289,7 +289,7 @@ static int entry_show(const struct cli *cli, struct inspection *inspection, raft
 
     if (rc == 0) machine_change_show(output, entry, &header);
     if (rc == 0 && commands && header.type == ENTRY_COMMANDS) commands_show(output, entry, &header);
-    if (output != NULL) output_print(output);
+    if (output != NULL) output_print_item(output);
     return offline_exit_of(rc);
 }
 

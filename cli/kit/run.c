@@ -260,7 +260,7 @@ static void prompt_print_json(const struct interaction *interaction, struct kit_
     for (struct kit_message event; interaction->kind != INTERACTION_QUERY && kit_message_take(&result.body, &event);)
         OUTPUT_ADD(output, events,
                    OUTPUT(Emitted, .name = output_slice(event.head), .content = output_slice(event.body)));
-    output_print(output);
+    output_print_item(output);
 }
 
 const char *prompt_print(FILE *to, const struct cli *cli, const struct script_runner *runner,
@@ -307,18 +307,18 @@ bool prompt_events_are_too_large(const struct interaction *interaction, char why
 }
 
 /* Whether an interaction from `first` on has broken an invariant that held before; `why` then has the reason. Only
- * the transition counts, or every later line would fail, too. */
-static bool prompt_breaks_invariant(const struct script_runner *runner, size_t first, char why[WHY_BYTES])
+ * the transition counts, or every later line would fail, too.
+ * changes_end  the runner's, before those interactions */
+static bool prompt_breaks_invariant(const struct script_runner *runner, size_t changes_end, size_t first,
+                                    char why[WHY_BYTES])
 {
     const struct interaction *history = HISTORY(*runner);
 
     /* The invariant is not checked after a query, so the last command or tick says whether the invariant held
      * before. */
-    size_t at = first;
-    while (at > 0 && history[at - 1].kind == INTERACTION_QUERY) at--;
-    bool has_held = at == 0 || history[at - 1].state.broken.position == 0;
+    bool has_held = changes_end == 0 || history[changes_end - 1].state.broken.position == 0;
 
-    for (at = first; at < HISTORY_COUNT(*runner); at++) {
+    for (size_t at = first; at < HISTORY_COUNT(*runner); at++) {
         if (history[at].kind == INTERACTION_QUERY) continue;
         why[0] = 0;
         const bool holds = child_state_keeps_invariant(&history[at].state, why, WHY_BYTES);
@@ -335,6 +335,7 @@ int prompt_run_line(struct prompt *prompt, const char *line, unsigned number)
     struct expectations *expectations = &prompt->expectations;
     char where[32], why[WHY_BYTES];
     const size_t first = HISTORY_COUNT(*runner);
+    const size_t changes_end = runner->changes_end;
 
     snprintf(where, sizeof where, "line %u", number);
     fflush(stdout); /* errors and the state machine's own output come after their line */
@@ -366,7 +367,7 @@ int prompt_run_line(struct prompt *prompt, const char *line, unsigned number)
 
     if (is_alive && mistake != NULL)
         return cli_fail(cli, EXIT_FAILED, where, "'lockstep machine test' explains this mistake", "%s", mistake);
-    if (is_alive && prompt_breaks_invariant(runner, first, why))
+    if (is_alive && prompt_breaks_invariant(runner, changes_end, first, why))
         return cli_fail(cli, EXIT_FAILED, where, "the line has had its effect, so queries show the wrong state", "%s",
                         why);
     if (is_alive) return EXIT_OK;

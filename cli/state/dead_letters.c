@@ -22,7 +22,7 @@ static const struct cli_flag flags[] = {
 static bool dead_letters_print_one(struct entity_list *list, const union pb_any *item)
 {
     if (list->entities->cli->json) {
-        output_print(output_dead_letter(&item->dead_letter));
+        output_print_item(output_dead_letter(&item->dead_letter));
     } else {
         dead_letter_print(stdout, &item->dead_letter);
         putchar('\n');

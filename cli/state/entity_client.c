@@ -174,6 +174,7 @@ static int entity_list_read_shard(struct entity_list *list)
             rc = entity_list_visit(list, &item, &ids);
         if (rc != EXIT_OK) break;
 
+        fflush(stdout);
         request.page = page->next;
     } while (request.page != 0 && !ferror(stdout));
 

@@ -147,7 +147,7 @@ static bool jobs_visit_job(struct entity_list *list, const union pb_any *item)
     const struct pb_listed_job job = item->listed_job;
     const char *state = pb_enum_name(&pb_job_state, job.state);
     if (list->entities->cli->json) {
-        output_print(output_listed_job(&job));
+        output_print_item(output_listed_job(&job));
         return true;
     }
 

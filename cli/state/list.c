@@ -27,7 +27,7 @@ static const struct cli_flag flags[] = {
 static void list_print_entity(const struct cli *cli, const struct pb_entity *entity)
 {
     if (cli->json) {
-        output_print(output_entity(entity));
+        output_print_item(output_entity(entity));
     } else {
         entity_print(stdout, entity, cli_wall_ns());
         putchar('\n');
@@ -161,6 +161,7 @@ static int list_entities(struct entity_client *entities)
 
         for (struct pb_entity entity; count < count_max && pb_next(&page->entities, &entity); count++)
             list_print_entity(cli, &entity);
+        fflush(stdout);
         request.page = page->next;
     } while (request.page.size > 0 && count < count_max && !ferror(stdout));
 

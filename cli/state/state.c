@@ -191,11 +191,11 @@ static void state_pair_print(const struct cli *cli, const struct pb_stored_pair 
         pair_print(stdout, pair, cli_wall_ns());
         putchar('\n');
     } else if (pair->due_ns != 0) {
-        output_print(OUTPUT(Timer, .timer = output_slice(pair->key), .due_ns = pair->due_ns,
-                            .data = output_slice(pair->value), .data_bytes = pair->size));
+        output_print_item(OUTPUT(Timer, .timer = output_slice(pair->key), .due_ns = pair->due_ns,
+                                 .data = output_slice(pair->value), .data_bytes = pair->size));
     } else {
-        output_print(OUTPUT(Pair, .key = output_slice(pair->key), .value = output_slice(pair->value),
-                            .value_bytes = pair->size));
+        output_print_item(OUTPUT(Pair, .key = output_slice(pair->key), .value = output_slice(pair->value),
+                                 .value_bytes = pair->size));
     }
 }
 
@@ -217,10 +217,12 @@ static int state_list_pages(struct entity_client *entities, struct pb_list_keys_
             if (!output_is_read(false)) return EXIT_OK;
             request.after = pair.key;
         }
+
+        fflush(stdout);
+        if (!output_is_read(false)) return EXIT_OK;
     } while (page->left > 0 && count < limit);
 
-    fflush(stdout);
-    if (!output_is_read(false) || cli->json) return EXIT_OK;
+    if (cli->json) return EXIT_OK;
     if (count == 0)
         fprintf(stderr, request.prefix.size > 0 ? "no %s has this prefix\n" : "the state has no %ss\n",
                 request.timers ? "timer" : "key");

@@ -71,6 +71,7 @@ static bool tables_print_row(const struct cli *cli, const struct row_listing *li
                              FILE *export)
 {
     if (row->row.size == 0) {
+        fflush(stdout);
         fprintf(stderr, "lockstep: %s: %.*s/", cli->command->name, SLICE_WHOLE(listing->table));
         row_print(stderr, row);
         fputc('\n', stderr);
@@ -81,8 +82,8 @@ static bool tables_print_row(const struct cli *cli, const struct row_listing *li
         show_reply(export, cli->terminal, (const uint8_t *)row->row.data, row->row.size);
         fputc('\n', export);
     } else if (cli->json) {
-        output_print(OUTPUT(Row, .table = output_slice(listing->table), .id = output_slice(row->id),
-                            .row = output_json(row->row)));
+        output_print_item(OUTPUT(Row, .table = output_slice(listing->table), .id = output_slice(row->id),
+                                 .row = output_json(row->row)));
     } else {
         printf("%.*s/", SLICE_WHOLE(listing->table));
         row_print(stdout, row);
@@ -164,6 +165,7 @@ static int tables_print_pages(struct entity_client *client, struct row_pages *pa
             pages->request.after = row.id;
         }
 
+        fflush(stdout);
         rc = tables_send_rows(cli, pages, false);
         if (rc != EXIT_OK || ferror(stdout)) return rc;
 

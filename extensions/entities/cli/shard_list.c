@@ -209,8 +209,9 @@ static int shard_list_buckets(struct group_client *client)
             continue;
         }
 
-        output_print(OUTPUT(Bucket, .bucket = order[i], .shard = bucket->holder, .epoch = bucket->epoch,
-                            .entities = bucket->entities, .moving = bucket->is_moving, .pinned = bucket->is_pinned));
+        output_print_item(OUTPUT(Bucket, .bucket = order[i], .shard = bucket->holder, .epoch = bucket->epoch,
+                                 .entities = bucket->entities, .moving = bucket->is_moving,
+                                 .pinned = bucket->is_pinned));
     }
     return EXIT_OK;
 }

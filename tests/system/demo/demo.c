@@ -78,6 +78,7 @@ static void demo_say(struct demo *demo, const char *format, ...)
     json_text(&json, "text", text);
     json_decimal(&json, "seconds", (double)(cli_now_ns() - demo->began_ns) / 1e9, 3);
     json_end(&json);
+    fflush(stdout);
 }
 
 /* End the demo: the check for the next line failed. */

@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_json.c - protobuf messages as JSON. */
+#include <string.h>
+
 #include "proto/json.h"
 #include "proto/admin.pb-c.h"
 #include "tests/support/unit.h"
@@ -40,4 +42,26 @@ TEST(messages_nest_and_any_text_becomes_a_valid_string)
                 "\"cluster\":null,\"problems\":[],\"notes\":[\"\\\"\\\\\\n\\u001b\xef\xbf\xbd\xc3\xa4\",\"a\"],"
                 "\"nodes\":[],\"events\":[],\"history\":null,\"clients\":[],\"application\":null,\"calls\":null,"
                 "\"machine_metrics\":[]}\n");
+}
+
+TEST(long_binary_data_is_padded_only_at_its_end)
+{
+    enum { GROUPS = 700 };
+    uint8_t bytes[3 * GROUPS + 1];
+    char expected[4 * GROUPS + 32] = "{\"a_base64\":\"";
+    char *digits = expected + strlen(expected);
+    memset(bytes, 0xff, sizeof bytes);
+    memset(digits, '/', sizeof bytes / 3 * 4);
+    strcpy(digits + sizeof bytes / 3 * 4, "/w==\"}\n");
+
+    struct buffer text;
+    buffer_open(&text, sizeof expected);
+    struct json json = json_to_buffer(&text);
+    json_object(&json, NULL);
+    json_bytes(&json, "a", bytes, sizeof bytes);
+    json_end(&json);
+
+    ck_assert_uint_eq(buffer_count(&text), strlen(expected));
+    ck_assert_mem_eq(buffer_bytes(&text), expected, strlen(expected));
+    buffer_close(&text);
 }
