@@ -42,7 +42,7 @@ tar -C "$work" -xf "$out/lockstep-$version-source.tar.gz"
 tar -C "$source/tools/dist" --dereference --sort=name --owner=0 --group=0 --transform 's|^chart|lockstep|' \
     -czf "$out/lockstep-$version.tgz" chart
 
-for directory in clients/python clients/node sdk/rust extensions/typescript/lockstep-machine; do
+for directory in clients/python clients/node sdk/rust extensions/{go/lockstep,typescript/lockstep-machine}; do
     cp "$source/LICENSE" "$source/$directory"
 done
 
@@ -63,6 +63,8 @@ done
     CARGO_HOME=$work/cargo /usr/bin/cargo package --offline --quiet --no-verify --allow-dirty
     mv target/package/*.crate "$out"
 )
+
+tar -C "$source/extensions/go" --sort=name --owner=0 --group=0 -czf "$out/lockstep-go-$version.tar.gz" lockstep
 
 "$source/tools/dist/tarball.py" "$out" # this copy has no cached toolchain, so the bundled libraries are current
 "$tree/tools/dist/package.sh" "$work/package"

@@ -19,6 +19,7 @@ FILES = [
     "share/lockstep/alerts.yml",
     "share/lockstep/chart/Chart.yaml",
     "share/lockstep/etcd-api/etcd.proto",
+    "share/lockstep/go/locksteptest/machine.go",
     "share/lockstep/lockstep.toml",
     "share/lockstep/rust/Cargo.toml",
 ]
