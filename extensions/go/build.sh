@@ -173,6 +173,8 @@ build_go() {
     if $is_new; then in_go_package go mod tidy; fi
 
     [ -z "$scratch" ] || list_go_inputs
-    in_go_package go build -buildmode=c-shared $go_flags $go_own_flags -o "$work/machine.so" .
+
+    # Despite -trimpath, the build id would depend on the module's directory, which is in the flags of cgo.
+    in_go_package go build -buildmode=c-shared -ldflags=-buildid= $go_flags $go_own_flags -o "$work/machine.so" .
     check_go_determinism
 }

@@ -143,6 +143,25 @@ class Watch(WatchCase):
         local.expect("writable")
         self.assertEqual(local.call("query", "get"), "newer 0")
 
+    @full_length_only
+    def test_a_cargo_project_is_rebuilt_when_one_of_its_modules_is_saved(self):
+        example = settings.SOURCE / "examples/bank/rust"
+        manifest = (example / "Cargo.toml").read_text().replace("../../..", str(settings.SOURCE))
+        source = (example / "bank.rs").read_text().replace('"no such account"', "texts::MISSING")
+        self.save("Cargo.toml", manifest)
+        self.save("build.rs", (example / "build.rs").read_text())
+        self.save("bank.rs", source + '#[path = "src/my texts/en.rs"] mod texts;')
+        (self.root / "src").mkdir()
+        self.save("src/my texts/en.rs", "no Rust")
+
+        local = self.watch("Cargo.toml", "--nodes", 1)
+        local.expect("failed")
+        for text, outcome in ("nobody", "writable"), ("no one", "active"):
+            self.save("src/my texts/en.rs", f'pub const MISSING: &str = "{text}";')
+            local.expect(outcome)
+            self.assertIn(text, local.call("query", "balance ann"))
+        self.assertEqual(len(local.events("building")), 3)
+
     def test_a_plugin_is_loaded_only_when_it_is_complete(self):
         self.save("words.c", SOURCE)
         self.save_word("first")

@@ -24,7 +24,7 @@ type sourceLine struct {
 
 var (
 	allowComment = regexp.MustCompile(`^// ?lockstep:allow\b`)
-	hostedPath   = regexp.MustCompile(`^\w+\.\w+/(.*/)?`) // the directories of a package outside the standard library
+	hostedPath   = regexp.MustCompile(`^[\w.]+\.\w+/(.*/)?`) // the directories of a package outside the standard library
 )
 
 // findings returns the nondeterministic code that no comment accepts, in the order of the source.

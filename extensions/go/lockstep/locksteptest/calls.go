@@ -13,10 +13,13 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
+// Higher codes are the runtime's, for a panic or an exceeded limit.
+const ownCodeMax = 999
+
 // An Error is a rejection by the state machine. It works with [status.Code] and [status.Convert].
 type Error struct {
-	Code    codes.Code
-	OwnCode int // the handler's own code, or 0
+	Code    codes.Code // Unknown, unless a method was called
+	OwnCode int        // the handler's own code, or 0
 	Message string
 }
 
@@ -88,10 +91,11 @@ func (m *Machine) Query(query []byte) ([]byte, error) {
 }
 
 func replyOf(result message) ([]byte, error) {
-	if err := errorOf(result); err != nil {
-		return nil, err
+	reply := either(result.Reply, result.ReplyBase64)
+	if result.Code != 0 {
+		return nil, &Error{codes.Unknown, result.Code, string(reply)}
 	}
-	return either(result.Reply, result.ReplyBase64), nil
+	return reply, nil
 }
 
 // request sends a command or a query in the name of the client.
@@ -100,7 +104,12 @@ func (m *Machine) request(line string) message {
 	if m.client != "" {
 		line = "@" + m.client + " " + line
 	}
-	return m.send(line)[0]
+
+	result := m.send(line)[0]
+	if result.Code < 0 || result.Code > ownCodeMax {
+		m.t.Fatalf("the call has failed: %s", either(result.Reply, result.ReplyBase64))
+	}
+	return result
 }
 
 // checkTypes compares a call with the .proto files, since protobuf often decodes another type without an error.

@@ -15,7 +15,8 @@
 // PATH, or in the variable LOCKSTEP. Handlers run in another process, so they share no variables with the test, and
 // `go test -cover` does not see them.
 //
-// A rejected call is an ordinary error. A crash, a broken invariant, or a timer's handler that fails ends the test.
+// A rejected call is an ordinary error. A panic, a crash, a broken invariant, or an error from the handler of a
+// timer or an answer ends the test.
 package locksteptest
 
 import (
@@ -86,6 +87,9 @@ func (m *Machine) send(line string) []message {
 	for _, message := range messages {
 		for _, event := range message.Events {
 			name := string(either(event.Name, event.NameBase64))
+			if name == ".dead-letter" {
+				m.t.Fatalf("the handler of a timer or a job has failed: %s", event.Content)
+			}
 			m.events = append(m.events, Event{name, either(event.Content, event.ContentBase64)})
 		}
 	}
@@ -153,12 +157,5 @@ func (m *Machine) work(queue, line string) Job {
 	if err := errorOf(ended); err != nil {
 		m.t.Fatalf("the end of the job is rejected: %v", err)
 	}
-	for _, event := range ended.Events {
-		if event.Name == deadLetterEvent {
-			m.t.Fatalf("the job's handler has failed: %s", event.Content)
-		}
-	}
 	return jobsOf(taken)[0]
 }
-
-const deadLetterEvent = ".dead-letter"

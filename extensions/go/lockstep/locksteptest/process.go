@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -35,7 +36,30 @@ func pluginOf(directory string) ([]byte, error) {
 	return once.(func() ([]byte, error))()
 }
 
+// readModule reads the directories of the module around this one. `go test` then caches a result only until one of
+// their files changes, even if the test itself does not import the state machine.
+func readModule(directory string) {
+	for {
+		if _, err := os.Stat(filepath.Join(directory, "go.mod")); err == nil {
+			break
+		}
+		if directory == filepath.Dir(directory) {
+			return
+		}
+		directory = filepath.Dir(directory)
+	}
+
+	filepath.WalkDir(directory, func(_ string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.Name() == ".git" && entry.IsDir() {
+			return fs.SkipDir
+		}
+		return nil
+	})
+}
+
 func build(directory string) ([]byte, error) {
+	readModule(directory)
+
 	entries, err := os.ReadDir(directory)
 	if err != nil {
 		return nil, err

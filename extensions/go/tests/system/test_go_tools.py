@@ -27,9 +27,9 @@ class Project(Case):
 
     def shell(self, command, code=0, stdin="", **variables):
         """Return the output, followed by the errors."""
-        words = [settings.PROGRAM if word == "lockstep" else word for word in shlex.split(command)[:1]]
+        program, *arguments = shlex.split(command)
         found, out, errors = process.run(
-            [*words, *shlex.split(command)[1:]],
+            [settings.PROGRAM if program == "lockstep" else program, *arguments],
             go.BUILD_SECONDS,
             self.environment() | variables,
             self.root,
@@ -65,7 +65,7 @@ class WithoutGo(Project):
 
 class Builds(Project):
     def test_the_template_is_an_ordinary_module_that_passes_its_tests(self):
-        self.assertNotIn("warning", self.shell("make test").replace("note: ", ""))
+        self.assertNotIn("warning", self.shell("make test"))
         self.assertEqual(self.shell("gofmt -l . .lockstep"), "")
         self.shell("go vet ./... lockstep/...")
         self.shell("go mod tidy -diff")
@@ -79,7 +79,7 @@ class Builds(Project):
         self.change("my_shop.go", '!= "declined"', '!= "denied"')
         self.assertIn("want 500 cents", self.shell("go test ./...", 1))
 
-    def test_a_vendored_clone_builds_the_same_plugin_without_a_network(self):
+    def test_a_vendored_clone_needs_no_network_and_another_directory_gives_the_same_plugin(self):
         self.assertIn("Without a network", self.shell(BUILD, 2, GOPROXY="off", GOMODCACHE=f"{self.directory}/empty"))
         self.shell(BUILD)
         plugin = (self.root / "my_shop.so").read_bytes()
@@ -90,13 +90,12 @@ class Builds(Project):
         shutil.rmtree(self.root / "pb")
         (self.root / "vendor/lockstep/tx.go").write_text("the package of another release")
         self.shell(BUILD, GOPROXY="off", GOMODCACHE=f"{self.directory}/empty")
-        vendored = (self.root / "my_shop.so").read_bytes()
+        self.shell("go test .", GOPROXY="off", GOMODCACHE=f"{self.directory}/empty")
 
         self.root = self.root.rename(self.root.with_name("elsewhere"))
         shutil.rmtree(self.root / "vendor")
         self.shell(BUILD)
         self.assertTrue((self.root / "my_shop.so").read_bytes() == plugin)
-        self.assertIn(b"payouts", vendored)
 
     def test_a_go_package_in_the_module_is_kept_and_any_other_is_replaced(self):
         self.change("my_shop.proto", "\nservice ", '\noption go_package = "example.org/theirs/v1;theirs";\nservice ')
@@ -141,7 +140,12 @@ class UnitTests(Project):
         shutil.copytree(FIXTURES, self.root, dirs_exist_ok=True)
         self.change("my_shop.proto", "  rpc ", "  rpc Follow(AccountRequest) returns (stream AccountBalance);\n  rpc ")
         self.shell(BUILD)
+        self.shell("go vet ./...")
         self.shell("go test .")
+
+        # Only the plugin imports this package, so go test must not take the result from its cache.
+        self.change("raw/texts/texts.go", "not today", "never")
+        self.assertIn("never", self.shell("go test .", 1))
 
         self.assertIn("set LOCKSTEP to its path", self.shell("go test .", 1, LOCKSTEP="/missing/lockstep"))
 

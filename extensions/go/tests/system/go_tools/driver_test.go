@@ -65,6 +65,9 @@ func TestBytesClientsEventsCodesAndStreamsArrive(t *testing.T) {
 	errors.As(err, &rejection)
 	expect(t, rejection, &locksteptest.Error{Code: codes.Aborted, OwnCode: 77, Message: "not today"})
 
+	_, err = m.Propose([]byte("reject"))
+	expect(t, err, &locksteptest.Error{Code: codes.Unknown, OwnCode: 500, Message: "no"})
+
 	responses, continues, err := locksteptest.Stream[*pb.AccountBalance](m, "Follow", &pb.AccountRequest{})
 	expect(t, fmt.Sprint(len(responses), continues, err), "2 true <nil>")
 }
@@ -87,6 +90,7 @@ func TestMistakesEndTheTest(t *testing.T) {
 	for want, mistake := range map[string]func(machine){
 		"not my_shop.v1.AccountRequest": func(m machine) { call(m, "Deposit", &pb.AccountRequest{}) },
 		"has a method posit":            func(m machine) { call(m, "posit", &pb.DepositRequest{}) },
+		"panic: on purpose":             func(m machine) { m.Propose([]byte("panic")) },
 		"no job waits":                  func(m machine) { m.Answer("mail", nil) },
 		"cannot move":                   func(m machine) { m.Advance(-1) },
 		"the invariant is broken":       func(m machine) { m.Propose([]byte("break")) },

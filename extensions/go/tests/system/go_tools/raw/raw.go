@@ -13,6 +13,7 @@ import (
 	"lockstep"
 
 	"example.com/my_shop/pb"
+	"example.com/my_shop/raw/texts"
 )
 
 func init() {
@@ -39,6 +40,10 @@ func apply(tx *lockstep.Tx, command []byte) ([]byte, error) {
 		tx.Put("broken", nil)
 	case "exit":
 		os.Exit(3) //lockstep:allow this is the crash
+	case "panic":
+		panic("on purpose")
+	case "reject":
+		return nil, lockstep.WithCode(errors.New("no"), 500)
 	case "job":
 		tx.AddJob("mail", nil)
 	case "timer":
@@ -57,7 +62,7 @@ func invariant(view *lockstep.View) error {
 }
 
 func withdraw(*lockstep.Tx, *pb.WithdrawRequest) (*pb.AccountBalance, error) {
-	return nil, lockstep.WithCode(status.Error(codes.Aborted, "not today"), 77)
+	return nil, lockstep.WithCode(status.Error(codes.Aborted, texts.Refusal), 77)
 }
 
 func follow(step *lockstep.Step[*pb.AccountBalance], _ *pb.AccountRequest) error {
