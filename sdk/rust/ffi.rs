@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The structs and numbers of lockstep/service.h, state.h and machine.h, under their names in C. A test compares each
-//! with C's.
+//! The structs and numbers of lockstep/table.h, service.h, state.h and machine.h, under their names in C. A test
+//! compares each with C's.
 #![allow(non_camel_case_types)]
 
 use std::os::raw::{c_char, c_int, c_void};
@@ -13,6 +13,9 @@ pub const LOCKSTEP_METHOD_OPERATOR_COMMAND: u32 = 4;
 pub const LOCKSTEP_METHOD_PIPELINED_COMMAND: u32 = 5;
 pub const LOCKSTEP_WORK_TIMER: u32 = 1;
 pub const LOCKSTEP_WORK_JOB: u32 = 2;
+pub const LOCKSTEP_PREFETCH_KEYS_MAX: usize = 16;
+pub const LOCKSTEP_TABLES_MAX: usize = 64;
+pub const LOCKSTEP_INDEXES_MAX: usize = 16;
 
 #[derive(Clone, Copy)]
 #[repr(C)]
@@ -96,7 +99,7 @@ pub struct lockstep_state_calls {
     pub job: unsafe extern "C" fn(*mut lockstep_state, *const c_char, lockstep_bytes) -> *const c_char,
     pub report_backfill: unsafe extern "C" fn(*mut lockstep_state, *const c_char, u64, u64, bool),
     pub fault: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int,
-    pub tables: *const c_void,
+    pub tables: *const lockstep_table_calls,
     pub prefetch: Option<unsafe extern "C" fn(*mut lockstep_state, *const lockstep_bytes, usize)>,
 }
 
@@ -174,7 +177,7 @@ pub struct lockstep_managed {
     pub import_database: Option<unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int>,
     pub prefetch: Option<unsafe extern "C" fn(*mut lockstep_prefetch, lockstep_bytes)>,
     pub catch_exceptions: *const c_void,
-    pub schema: *const c_void,
+    pub schema: Option<&'static lockstep_schema>,
 }
 
 #[repr(C)]
@@ -210,4 +213,68 @@ pub struct lockstep_call {
     pub fail: *const c_void,
     pub resume: unsafe extern "C" fn(*mut lockstep_call, lockstep_bytes, *const lockstep_bytes, usize),
     pub announce: unsafe extern "C" fn(*mut lockstep_call, u64),
+}
+
+#[repr(C)]
+pub struct lockstep_index_keys {
+    pub index: *const lockstep_index_spec,
+    pub host: *const lockstep_host,
+    pub add: unsafe extern "C" fn(*mut lockstep_index_keys, lockstep_bytes),
+}
+
+#[repr(C)]
+pub struct lockstep_index_spec {
+    pub name: *const c_char,
+    pub keys: Option<unsafe extern "C" fn(*mut lockstep_index_keys, *const c_void) -> bool>,
+    pub is_unique: bool,
+    pub context: *const c_void,
+}
+
+#[repr(C)]
+pub struct lockstep_table_spec {
+    pub name: *const c_char,
+    pub r#type: *const c_char,
+    pub decode: Option<unsafe extern "C" fn(*const lockstep_table_spec, lockstep_bytes) -> *mut c_void>,
+    pub release: Option<unsafe extern "C" fn(*const lockstep_table_spec, *mut c_void)>,
+    pub indexes: [*const lockstep_index_spec; LOCKSTEP_INDEXES_MAX],
+    pub find_type: *const c_void,
+    pub context: *const c_void,
+}
+
+#[repr(C)]
+pub struct lockstep_schema {
+    pub size: u32,
+    pub tables: [*const lockstep_table_spec; LOCKSTEP_TABLES_MAX],
+    pub descriptors: lockstep_bytes,
+    pub step_cost: u32,
+}
+
+#[repr(C)]
+pub struct lockstep_scan {
+    pub table: *const lockstep_table_spec,
+    pub index: *const lockstep_index_spec,
+    pub prefix: lockstep_bytes,
+    pub from: lockstep_bytes,
+    pub to: lockstep_bytes,
+    pub page_token: lockstep_bytes,
+    pub reverse: bool,
+    pub id: lockstep_bytes,
+    pub row: lockstep_bytes,
+    pub position: lockstep_range,
+}
+
+type Table = *const lockstep_table_spec;
+
+#[repr(C)]
+pub struct lockstep_table_calls {
+    pub size: u32,
+    pub reserved: u32,
+    pub get: unsafe extern "C" fn(*mut lockstep_state, Table, lockstep_bytes, *mut lockstep_bytes) -> bool,
+    pub put: unsafe extern "C" fn(*mut lockstep_state, Table, lockstep_bytes, lockstep_bytes, *const c_void) -> bool,
+    pub remove: unsafe extern "C" fn(*mut lockstep_state, Table, lockstep_bytes) -> bool,
+    pub is_ready: unsafe extern "C" fn(*mut lockstep_state, Table, *const lockstep_index_spec) -> bool,
+    pub open: unsafe extern "C" fn(*mut lockstep_state, *mut lockstep_scan) -> bool,
+    pub next: unsafe extern "C" fn(*mut lockstep_state, *mut lockstep_scan) -> bool,
+    pub count: unsafe extern "C" fn(*mut lockstep_state, *mut lockstep_scan) -> u64,
+    pub token: unsafe extern "C" fn(*mut lockstep_state, *mut lockstep_scan) -> lockstep_bytes,
 }

@@ -19,6 +19,9 @@
 //! lockstep_state::machine! { name: "names", version: "1", apply: claim, query: owner }
 //! ```
 //!
+//! For a gRPC service with typed handlers, see [`Service`], [`command`] and [`Table`]. For `cargo test`, see
+//! [`testing`].
+//!
 //! Build the state machine as a `cdylib`. A *call* is one run of one of its functions. A call reads its own writes. If
 //! it returns `Ok`, its changes, timers, jobs and events take effect together. If it returns a [`Refusal`], they are
 //! undone. An operation that exceeds a limit of `lockstep/state.h` does nothing, and lockstep then rejects the call,
@@ -32,13 +35,23 @@
 //! allocator.
 #![warn(missing_docs)]
 
-mod ffi;
-mod panics;
-mod service;
 #[doc(hidden)]
-pub mod table;
+pub mod export;
+mod ffi;
+mod json;
+mod key;
+mod message;
+mod panics;
+mod schema;
+mod service;
+mod table;
+pub mod testing;
 
+pub use key::{Key, KeyPart};
+pub use message::{command, operator_command, pipelined_command, query, streaming_query, Message, Stream};
+pub use schema::AnyTable;
 pub use service::{status, Method, Service, Step};
+pub use table::{Bound, ById, ByKey, Index, RowPage, Scan, Table};
 
 use ffi::{lockstep_bytes, lockstep_command, lockstep_range, lockstep_state, lockstep_state_calls};
 use std::borrow::Cow;
@@ -68,7 +81,25 @@ impl Refusal {
         );
         Self { code, why: why.into() }
     }
+
+    /// The code, which in a service is a [`status`].
+    pub fn code(&self) -> u16 {
+        self.code
+    }
+
+    /// The text.
+    pub fn why(&self) -> &str {
+        &self.why
+    }
 }
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        write!(formatter, "{} (code {})", self.why, self.code)
+    }
+}
+
+impl std::error::Error for Refusal {}
 
 /// The result of [`View::usage`], which is the same on every replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +147,7 @@ pub enum Work<'call> {
 ///
 /// A call only borrows its view, so neither the view nor bytes from the map can outlive the call.
 pub struct View {
-    // Only table.rs makes a view, from the argument of a running call. So this pointer, the pointers in its struct, and
+    // A view is only made from the argument of a running call. So this pointer, the pointers in its struct, and
     // all bytes that lockstep returns are valid while the view exists. A raw pointer also keeps the view on the call's
     // thread.
     raw: *mut lockstep_state,
@@ -131,19 +162,24 @@ impl View {
 
     /// All keys with their values, in the order of the keys. The methods of [`Pairs`] narrow the range.
     pub fn pairs<'bounds>(&self) -> Pairs<'_, 'bounds> {
-        let range = lockstep_range {
-            prefix: NO_BYTES,
-            from: NO_BYTES,
-            to: NO_BYTES,
-            reverse: false,
-            key: NO_BYTES,
-            value: NO_BYTES,
-        };
         Pairs {
             view: self,
-            range,
+            range: NO_RANGE,
             back: NO_BYTES,
             bounds: PhantomData,
+        }
+    }
+
+    /// Name up to 16 keys that this call will probably use next, in that order. This only affects the speed of a large
+    /// state, in which lockstep loads the keys into the CPU cache together.
+    pub fn prefetch(&self, keys: &[impl AsRef<[u8]>]) {
+        let mut lent = [NO_BYTES; ffi::LOCKSTEP_PREFETCH_KEYS_MAX];
+        for (slot, key) in lent.iter_mut().zip(keys) {
+            *slot = lend(key.as_ref());
+        }
+
+        if let Some(prefetch) = self.calls().prefetch {
+            unsafe { prefetch(self.raw, lent.as_ptr(), keys.len().min(lent.len())) }
         }
     }
 
@@ -236,6 +272,10 @@ impl View {
 
     fn calls(&self) -> &lockstep_state_calls {
         unsafe { &*(*self.raw).calls }
+    }
+
+    fn table_calls(&self) -> &ffi::lockstep_table_calls {
+        unsafe { &*self.calls().tables }
     }
 
     fn command(&self) -> &lockstep_command {
@@ -491,7 +531,8 @@ pub struct Machine {
     pub handles: Option<fn(Work) -> bool>,
     /// Set this if no query calls [`View::time_ns`]. Queries then never wait for a tick that refreshes the time.
     pub queries_ignore_time: Option<bool>,
-    /// Describe the data as tables of JSON rows, for `lockstep list`, `show`, `machine replay --key` and the dashboard.
+    /// Describe data outside `schema` as tables of JSON rows, for `lockstep list`, `show`, `machine replay --key` and
+    /// the dashboard.
     pub tables: Option<fn(&View, &Page) -> Result>,
     /// Check that this version can read the next 1,000 or so rows. The dry run of an upgrade repeats this call after
     /// `convert`, while the old version keeps serving. A rejection stops the upgrade, and a reply becomes a warning.
@@ -499,6 +540,10 @@ pub struct Machine {
     /// Call `add_key` for each key that `apply` will probably use for this command. This only affects the speed of a
     /// large state. Each replica calls it for other commands, and also for invalid ones, so it must have no other effect.
     pub prefetch: Option<fn(add_key: &mut dyn FnMut(&[u8]), command: &[u8])>,
+    /// Up to 64 tables, such as `&[&ITEMS, &ORDERS]`. lockstep maintains their indexes, and the tools show their rows.
+    pub schema: Option<&'static [&'static dyn AnyTable]>,
+    /// Describes the messages of the rows, like [`Service::descriptors`]. The default is those of the service.
+    pub row_descriptors: Option<&'static [u8]>,
 }
 
 /// Export a state machine. Write this once, outside any function.
@@ -509,13 +554,13 @@ macro_rules! machine {
     (name: $name:expr, version: $version:expr $(, $member:ident: $value:expr)* $(,)?) => {
         const _: () = {
             struct __Definition;
-            impl $crate::table::Definition for __Definition {
+            impl $crate::export::Definition for __Definition {
                 const MACHINE: $crate::Machine = $crate::Machine {
-                    name: $name, version: $version, $($member: Some($value),)* ..$crate::table::EMPTY
+                    name: $name, version: $version, $($member: Some($value),)* ..$crate::export::EMPTY
                 };
             }
             #[export_name = "lockstep_machine"]
-            pub static __EXPORT: $crate::table::Export = $crate::table::Export::of::<__Definition>();
+            pub static __EXPORT: $crate::export::Export = $crate::export::Export::of::<__Definition>();
         };
     };
 }
@@ -523,6 +568,15 @@ macro_rules! machine {
 // --- between Rust and C ---
 
 const NO_BYTES: lockstep_bytes = lend(&[]);
+
+const NO_RANGE: lockstep_range = lockstep_range {
+    prefix: NO_BYTES,
+    from: NO_BYTES,
+    to: NO_BYTES,
+    reverse: false,
+    key: NO_BYTES,
+    value: NO_BYTES,
+};
 
 const fn lend(bytes: &[u8]) -> lockstep_bytes {
     lockstep_bytes {

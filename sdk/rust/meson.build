@@ -1,13 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-# The crate is installed as source; the author's cargo builds it.
-install_data(
+# The crate is installed as source, and embedded for `machine new --rust`. The author's cargo builds it.
+crate_files = files(
   'Cargo.toml',
   'build.rs',
+  'export.rs',
   'ffi.rs',
+  'json.rs',
+  'key.rs',
   'lib.rs',
+  'message.rs',
   'panics.rs',
+  'schema.rs',
   'service.rs',
   'table.rs',
-  install_dir: shared_directory / 'rust',
-  install_tag: 'devel',
+  'testing.rs',
 )
+install_data(crate_files, install_dir: shared_directory / 'rust', install_tag: 'devel')

@@ -2,13 +2,14 @@
 //! A state machine's own gRPC service: lockstep/service.h.
 
 use crate::ffi::{self, lockstep_call};
-use crate::{borrow, lend, Result, State, View};
+use crate::{borrow, lend, message, Result, State, View};
 use std::ops::Deref;
 
 /// The API that every node serves as gRPC, and as JSON over HTTP.
 ///
-/// lockstep decodes no message, so any protobuf crate fits. A node rejects malformed requests, and a handler gets the
-/// bytes of the others. The handler gives the bytes of the response to [`View::reply`], or rejects with a [`status`].
+/// The handlers of [`command`](crate::command), [`query`](crate::query) and the like take and return messages. Those of
+/// the constructors of [`Method`] get the bytes of the request, and give the bytes of the response to [`View::reply`].
+/// Both reject with a [`status`].
 pub struct Service {
     /// The file that `protoc --include_imports --descriptor_set_out` writes, from `include_bytes!`.
     pub descriptors: &'static [u8],
@@ -21,14 +22,15 @@ pub struct Method {
     pub(crate) path: &'static str,
     pub(crate) kind: u32,
     pub(crate) http_paths: &'static [&'static str],
-    handler: Handler,
+    pub(crate) handler: Handler,
 }
 
-enum Handler {
+pub(crate) enum Handler {
     Command(fn(&State, &[u8]) -> Result),
     Query(fn(&View, &[u8]) -> Result),
     NodeQuery(fn(&View, &[u8], &[u8]) -> Result),
     Stream(fn(&Step, Option<&[u8]>) -> Result),
+    Typed(fn(), message::Run),
 }
 
 impl Method {
@@ -76,7 +78,7 @@ impl Method {
         Self { http_paths, ..self }
     }
 
-    const fn new(path: &'static str, kind: u32, handler: Handler) -> Self {
+    pub(crate) const fn new(path: &'static str, kind: u32, handler: Handler) -> Self {
         Self {
             path,
             kind,
@@ -87,16 +89,15 @@ impl Method {
 
     /// `state` must belong to a call of this method, because only a query of a service has a `lockstep_call`.
     pub(crate) unsafe fn run(&self, state: &State, request: &[u8]) -> Result {
-        let call = (*state.raw).call;
         match self.handler {
             Handler::Command(handler) => handler(state, request),
             Handler::Query(handler) => handler(state, request),
-            Handler::NodeQuery(handler) => handler(state, request, borrow((*call).node)),
+            Handler::NodeQuery(handler) => handler(state, request, borrow((*(*state.raw).call).node)),
             Handler::Stream(handler) => {
-                let view = View { raw: state.raw };
-                let request = (*call).has_request.then_some(request);
-                handler(&Step { view, call }, request)
+                let step = Step::of(state);
+                handler(&step, step.has_request().then_some(request))
             }
+            Handler::Typed(function, run) => run(function, state, request),
         }
     }
 }
@@ -119,6 +120,18 @@ impl Deref for Step {
 }
 
 impl Step {
+    /// `state` must belong to a query of a service, and outlive the result.
+    pub(crate) unsafe fn of(state: &State) -> Self {
+        Self {
+            view: View { raw: state.raw },
+            call: (*state.raw).call,
+        }
+    }
+
+    pub(crate) fn has_request(&self) -> bool {
+        unsafe { (*self.call).has_request }
+    }
+
     /// The cursor that the previous step has left; otherwise empty.
     pub fn cursor(&self) -> &[u8] {
         unsafe { borrow((*self.call).cursor) }

@@ -1,277 +1,355 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The function table that lockstep calls. No panic unwinds into C, and running out of memory is reported as such.
-//! The public items are only for the macro `machine!`.
+//! Tables of messages, and their indexes: lockstep/table.h. The runtime maintains the indexes, so the stored data is the
+//! same in every language.
 
-use crate::ffi::{self, lockstep_bytes, lockstep_job, lockstep_state};
-use crate::panics;
-use crate::{
-    borrow, borrow_text, c_text, lend, Job, Machine, Method, Page, Refusal, Result, Service, State, View, Work,
-};
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::mem::size_of;
-use std::os::raw::{c_char, c_int, c_void};
+use crate::ffi::{self, lockstep_index_spec, lockstep_table_spec};
+use crate::{borrow, lend, status, Key, Message, Refusal, Result, State, View, NO_BYTES};
+use std::any::Any;
+use std::marker::PhantomData;
+use std::ptr;
 
-/// A function of the table has no argument for its state machine, so a type stands for the state machine.
-pub trait Definition {
-    const MACHINE: Machine;
+/// A function that computes the keys of a row. Its result must depend only on the row. Use a new name whenever the
+/// function changes.
+pub struct Index<Row> {
+    pub(crate) name: Name,
+    pub(crate) is_unique: bool,
+    pub(crate) function: IndexFunction<Row>,
 }
 
-pub const EMPTY: Machine = Machine {
-    name: "",
-    version: "",
-    apply: None,
-    query: None,
-    on_timer: None,
-    on_answer: None,
-    on_failure: None,
-    init: None,
-    convert: None,
-    service: None,
-    invariant: None,
-    report: None,
-    handles: None,
-    queries_ignore_time: None,
-    tables: None,
-    check: None,
-    prefetch: None,
-};
-
-/// The beginning of `struct lockstep_machine`. The runtime fills in the rest.
-#[repr(C)]
-pub struct Export {
-    size: u32,
-    abi: u32,
-    definition: Option<&'static u8>,
-    load: unsafe extern "C" fn(*const c_void, *mut c_void, *mut c_char, usize) -> c_int,
+pub(crate) enum IndexFunction<Row> {
+    One(fn(&Row) -> Key),
+    Optional(fn(&Row) -> Option<Key>),
+    Repeated(fn(&Row) -> Vec<Key>),
 }
 
-impl Export {
-    pub const fn of<D: Definition>() -> Self {
+impl<Row> Index<Row> {
+    /// An index with one key for each row. The name has 1 to 31 of `a-z A-Z 0-9 _ -`.
+    pub const fn new(name: &str, key: fn(&Row) -> Key) -> Self {
+        Self::of(name, IndexFunction::One(key))
+    }
+
+    /// An index that leaves some rows out.
+    pub const fn optional(name: &str, key: fn(&Row) -> Option<Key>) -> Self {
+        Self::of(name, IndexFunction::Optional(key))
+    }
+
+    /// An index of a repeated field. A scan finds a row once for each of its keys in the range.
+    pub const fn repeated(name: &str, keys: fn(&Row) -> Vec<Key>) -> Self {
+        Self::of(name, IndexFunction::Repeated(keys))
+    }
+
+    /// Reject a write with `ALREADY_EXISTS` if another row has the same key.
+    pub const fn unique(mut self) -> Self {
+        self.is_unique = true;
+        self
+    }
+
+    const fn of(name: &str, function: IndexFunction<Row>) -> Self {
         Self {
-            size: size_of::<Self>() as u32,
-            abi: ffi::LOCKSTEP_RUNTIME_ABI,
-            definition: None,
-            load: load::<D>,
+            name: Name::new(name),
+            is_unique: false,
+            function,
         }
     }
 }
 
-#[link(name = "lockstep-machine", kind = "static")]
-extern "C" {
-    fn lockstep_managed_load(
-        definition: &ffi::lockstep_managed,
-        ret: *mut c_void,
-        why: *mut c_char,
-        why_capacity: usize,
-    ) -> c_int;
+/// A table of messages, which are stored under the keys `NAME/ID`. List it in [`Machine::schema`](crate::Machine).
+///
+/// ```text
+/// const BY_TEAM: Index<User> = Index::new("team", |user| key!(user.team, user.age));
+/// const USERS: Table<User> = Table::new("user", "users.v1.User").indexes(&[BY_TEAM]);
+/// ```
+///
+/// If an operation fails, lockstep rejects the call with its own status, whatever the call returns. An `Err` only lets
+/// you return early. Reading a stored value that is not a valid `Row` panics.
+pub struct Table<Row: 'static> {
+    pub(crate) name: Name,
+    pub(crate) row_type: &'static str,
+    pub(crate) indexes: &'static [Index<Row>],
 }
 
-/// lockstep calls this function once, and uses the table until the process ends. So nothing is freed.
-unsafe extern "C" fn load<D: Definition>(
-    _: *const c_void,
-    ret: *mut c_void,
-    why: *mut c_char,
-    why_capacity: usize,
-) -> c_int {
-    // The runtime treats a missing function specially, so install a wrapper only where there is something to call.
-    let machine = D::MACHINE;
-    let managed = ffi::lockstep_managed {
-        size: size_of::<ffi::lockstep_managed>() as u32,
-        name: c_text(machine.name).into_raw(),
-        version: c_text(machine.version).into_raw(),
-        apply: machine.apply.and(Some(apply::<D>)),
-        query: machine.query.and(Some(query::<D>)),
-        on_timer: machine.on_timer.and(Some(on_timer::<D>)),
-        on_answer: machine.on_answer.and(Some(on_answer::<D>)),
-        on_failure: machine.on_failure.and(Some(on_failure::<D>)),
-        init: machine.init.and(Some(init::<D>)),
-        convert: machine.convert.and(Some(convert::<D>)),
-        service: machine.service.map(service_table::<D>),
-        invariant: machine.invariant.and(Some(invariant::<D>)),
-        report: machine.report.and(Some(report::<D>)),
-        handles: machine.handles.and(Some(handles::<D>)),
-        queries_ignore_time: machine.queries_ignore_time.unwrap_or(false),
-        tables: machine.tables.and(Some(tables::<D>)),
-        check: machine.check.and(Some(check::<D>)),
-        import_database: None,
-        prefetch: machine.prefetch.and(Some(prefetch::<D>)),
-        catch_exceptions: std::ptr::null(),
-        schema: std::ptr::null(),
-    };
+impl<Row: Message> Table<Row> {
+    /// The name has 1 to 31 of `a-z A-Z 0-9 _ -`. `row_type` is the full name of the protobuf message, with which the
+    /// tools show the rows as JSON.
+    pub const fn new(name: &str, row_type: &'static str) -> Self {
+        Self {
+            name: Name::new(name),
+            row_type,
+            indexes: &[],
+        }
+    }
 
-    panics::install_hook();
-    lockstep_managed_load(Box::leak(Box::new(managed)), ret, why, why_capacity)
+    /// Declare up to 16 indexes. lockstep builds a new one in the background.
+    pub const fn indexes(self, indexes: &'static [Index<Row>]) -> Self {
+        assert!(
+            indexes.len() <= ffi::LOCKSTEP_INDEXES_MAX,
+            "a table may have at most 16 indexes"
+        );
+        Self { indexes, ..self }
+    }
+
+    /// Look up a row.
+    #[track_caller]
+    pub fn get(&self, view: &View, id: impl AsRef<[u8]>) -> Option<Row> {
+        let mut row = NO_BYTES;
+        if !unsafe { (view.table_calls().get)(view.raw, &self.name.table_spec(), lend(id.as_ref()), &mut row) } {
+            return None;
+        }
+        Some(self.name.load(id.as_ref(), unsafe { borrow(row) }))
+    }
+
+    /// Whether a row exists.
+    pub fn contains(&self, view: &View, id: impl AsRef<[u8]>) -> bool {
+        unsafe { (view.table_calls().get)(view.raw, &self.name.table_spec(), lend(id.as_ref()), ptr::null_mut()) }
+    }
+
+    /// Insert or replace a row, and update its indexes. Fails for an empty id, or a duplicate in a unique index.
+    pub fn put(&self, state: &State, id: impl AsRef<[u8]>, row: &Row) -> Result {
+        let table = self.name.table_spec();
+        let bytes = row.to_bytes();
+        let decoded: &dyn Any = row; // as in schema.rs
+        let decoded = ptr::addr_of!(decoded).cast();
+
+        require(unsafe { (state.table_calls().put)(state.raw, &table, lend(id.as_ref()), lend(&bytes), decoded) })
+    }
+
+    /// Delete a row, and return whether it existed.
+    pub fn delete(&self, state: &State, id: impl AsRef<[u8]>) -> bool {
+        unsafe { (state.table_calls().remove)(state.raw, &self.name.table_spec(), lend(id.as_ref())) }
+    }
+
+    /// Whether an index is built. Until then, reading it rejects the call with `FAILED_PRECONDITION`.
+    pub fn is_ready(&self, view: &View, index: &Index<Row>) -> bool {
+        unsafe { (view.table_calls().is_ready)(view.raw, &self.name.table_spec(), &index.name.index_spec()) }
+    }
+
+    /// The first row whose key begins with these parts, such as the only one in a unique index.
+    #[track_caller]
+    pub fn find(&self, view: &View, index: &Index<Row>, key: Key) -> Result<Option<Row>> {
+        let mut scan = self.scan_index(view, index).prefix(key);
+        scan.open(&[])?;
+        Ok(scan.next().map(|(_, row)| row))
+    }
+
+    /// All rows, in the order of their ids.
+    pub fn scan<'call>(&self, view: &'call View) -> Scan<'call, Row, ById> {
+        Scan::new(view, self.name, None)
+    }
+
+    /// All rows of an index, in the order of their keys, and then of their ids.
+    pub fn scan_index<'call>(&self, view: &'call View, index: &Index<Row>) -> Scan<'call, Row, ByKey> {
+        Scan::new(view, self.name, Some(index.name))
+    }
 }
 
-fn service_table<D: Definition>(service: Service) -> &'static ffi::lockstep_service {
-    let row = |method: &Method| ffi::lockstep_method {
-        path: c_text(method.path).into_raw(),
-        kind: method.kind,
-        handler: handler::<D>,
-        http_paths: c_text(&method.http_paths.join(" ")).into_raw(),
-    };
-
-    Box::leak(Box::new(ffi::lockstep_service {
-        size: size_of::<ffi::lockstep_service>() as u32,
-        method_count: service.methods.len() as u32,
-        methods: Vec::from_iter(service.methods.iter().map(row)).leak().as_ptr(),
-        descriptors: lend(service.descriptors),
-        unserved: std::ptr::null(),
-    }))
+/// An iterator over ids with their rows, such as `USERS.scan_index(view, &BY_TEAM).prefix(key!("db")).rev()`.
+///
+/// Like [`Pairs`](crate::Pairs), it lets the loop write, counts in logarithmic time, and ends early if the call has
+/// failed or is interrupted. Setting a bound or the direction starts it again.
+#[must_use = "an iterator does nothing unless it is consumed"]
+pub struct Scan<'call, Row, Order> {
+    view: &'call View,
+    table: Name,
+    index: Option<Name>,
+    prefix: Vec<u8>,
+    from: Vec<u8>,
+    to: Vec<u8>,
+    is_reverse: bool,
+    position: ffi::lockstep_range, // belongs to the runtime, and points into memory of the call
+    types: PhantomData<(Row, Order)>,
 }
 
-// --- calls. The table has each of these functions only if the state machine has its counterpart. ---
+/// The order of [`Table::scan`], whose bounds are ids.
+pub enum ById {}
 
-unsafe extern "C" fn apply<D: Definition>(raw: *mut lockstep_state, command: lockstep_bytes) -> c_int {
-    call(raw, |state| D::MACHINE.apply.unwrap()(state, borrow(command)))
+/// The order of [`Table::scan_index`], whose bounds are [`Key`]s.
+pub enum ByKey {}
+
+/// A bound of a [`Scan`] in this order.
+pub trait Bound<Order>: AsRef<[u8]> {}
+
+impl<Id: AsRef<[u8]>> Bound<ById> for Id {}
+impl Bound<ByKey> for Key {}
+impl Bound<ByKey> for &Key {}
+
+/// The result of [`Scan::page`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RowPage<Row> {
+    /// The rows, in the order of the scan.
+    pub rows: Vec<Row>,
+    /// Empty on the last page.
+    pub next_page_token: String,
 }
 
-unsafe extern "C" fn query<D: Definition>(raw: *mut lockstep_state, query: lockstep_bytes) -> c_int {
-    call(raw, |state| D::MACHINE.query.unwrap()(state, borrow(query)))
-}
+impl<'call, Row: Message, Order> Scan<'call, Row, Order> {
+    /// Only the ids that begin with these bytes, or the keys that begin with these parts.
+    pub fn prefix(mut self, prefix: impl Bound<Order>) -> Self {
+        self.prefix = prefix.as_ref().to_vec();
+        self.restart()
+    }
 
-unsafe extern "C" fn on_timer<D: Definition>(
-    raw: *mut lockstep_state,
-    name: lockstep_bytes,
-    bytes: lockstep_bytes,
-) -> c_int {
-    call(raw, |state| {
-        D::MACHINE.on_timer.unwrap()(state, borrow(name), borrow(bytes))
-    })
-}
+    /// Only `bound` and what comes after it.
+    pub fn from(mut self, bound: impl Bound<Order>) -> Self {
+        self.from = bound.as_ref().to_vec();
+        self.restart()
+    }
 
-unsafe extern "C" fn on_answer<D: Definition>(
-    raw: *mut lockstep_state,
-    job: &lockstep_job,
-    answer: lockstep_bytes,
-) -> c_int {
-    call(raw, |state| {
-        D::MACHINE.on_answer.unwrap()(state, &borrow_job(job), borrow(answer))
-    })
-}
+    /// Only what comes before `bound`.
+    pub fn before(mut self, bound: impl Bound<Order>) -> Self {
+        self.to = bound.as_ref().to_vec();
+        self.restart()
+    }
 
-unsafe extern "C" fn on_failure<D: Definition>(
-    raw: *mut lockstep_state,
-    job: &lockstep_job,
-    why: lockstep_bytes,
-) -> c_int {
-    call(raw, |state| {
-        D::MACHINE.on_failure.unwrap()(state, &borrow_job(job), &String::from_utf8_lossy(borrow(why)))
-    })
-}
+    /// Reverse the direction.
+    pub fn rev(mut self) -> Self {
+        self.is_reverse = !self.is_reverse;
+        self.restart()
+    }
 
-unsafe extern "C" fn init<D: Definition>(raw: *mut lockstep_state) -> c_int {
-    call(raw, |state| D::MACHINE.init.unwrap()(state))
-}
+    /// Up to `size` rows. The token is empty, or comes from the previous page with the same index, prefix and
+    /// direction. Any other token, or a size of 0, is rejected with `INVALID_ARGUMENT`.
+    pub fn page(self, token: &str, size: usize) -> Result<RowPage<Row>> {
+        let mut scan = self.restart();
+        scan.open(token.as_bytes())?;
+        if size == 0 {
+            return Err(Refusal::new(
+                status::INVALID_ARGUMENT,
+                "the page size must be at least 1",
+            ));
+        }
 
-unsafe extern "C" fn convert<D: Definition>(raw: *mut lockstep_state, from_version: *const c_char) -> c_int {
-    call(raw, |state| {
-        D::MACHINE.convert.unwrap()(state, borrow_text(from_version))
-    })
-}
+        let rows = scan.by_ref().take(size).map(|(_, row)| row).collect();
+        let token = scan.run(|calls, state, scan| unsafe { borrow((calls.token)(state, scan)) });
+        let next_page_token = String::from_utf8_lossy(token).into_owned();
+        Ok(RowPage { rows, next_page_token })
+    }
 
-unsafe extern "C" fn invariant<D: Definition>(raw: *mut lockstep_state) -> c_int {
-    call(raw, |state| D::MACHINE.invariant.unwrap()(state))
-}
+    fn new(view: &'call View, table: Name, index: Option<Name>) -> Self {
+        Self {
+            view,
+            table,
+            index,
+            prefix: Vec::new(),
+            from: Vec::new(),
+            to: Vec::new(),
+            is_reverse: false,
+            position: crate::NO_RANGE,
+            types: PhantomData,
+        }
+    }
 
-unsafe extern "C" fn report<D: Definition>(raw: *mut lockstep_state) {
-    call(raw, |state| Ok(D::MACHINE.report.unwrap()(state)));
-}
+    fn restart(mut self) -> Self {
+        self.position = crate::NO_RANGE;
+        self
+    }
 
-unsafe extern "C" fn tables<D: Definition>(raw: *mut lockstep_state, page: *mut ffi::lockstep_page) -> c_int {
-    call(raw, |state| D::MACHINE.tables.unwrap()(state, &Page { raw: page }))
-}
+    fn open(&mut self, token: &[u8]) -> Result {
+        require(self.run(|calls, state, scan| {
+            scan.page_token = lend(token);
+            unsafe { (calls.open)(state, scan) }
+        }))
+    }
 
-unsafe extern "C" fn check<D: Definition>(raw: *mut lockstep_state, position: &mut ffi::lockstep_check) -> c_int {
-    call(raw, |state| {
-        let mut check = crate::Check {
-            cursor: borrow(position.cursor),
-            done: position.done,
-            total: position.total,
+    /// Call the runtime. The C struct points into `self`, which may move, so only its position is kept.
+    fn run<T>(
+        &mut self,
+        function: impl FnOnce(&ffi::lockstep_table_calls, *mut ffi::lockstep_state, &mut ffi::lockstep_scan) -> T,
+    ) -> T {
+        let table = self.table.table_spec();
+        let index = self.index.as_ref().map(Name::index_spec);
+        let mut scan = ffi::lockstep_scan {
+            table: &table,
+            index: index.as_ref().map_or(ptr::null(), |index| index),
+            prefix: lend(&self.prefix),
+            from: lend(&self.from),
+            to: lend(&self.to),
+            page_token: NO_BYTES,
+            reverse: self.is_reverse,
+            id: NO_BYTES,
+            row: NO_BYTES,
+            position: self.position,
         };
-        D::MACHINE.check.unwrap()(state, &mut check)?;
 
-        position.cursor = lend(check.cursor);
-        position.done = check.done;
-        position.total = check.total;
-        Ok(())
-    })
-}
-
-/// A panic only ends the hint.
-unsafe extern "C" fn prefetch<D: Definition>(raw: *mut ffi::lockstep_prefetch, command: lockstep_bytes) {
-    let mut add_key = |key: &[u8]| ((*raw).add_key)(raw, lend(key));
-    let _ = panics::catch(None, || D::MACHINE.prefetch.unwrap()(&mut add_key, borrow(command)));
-}
-
-/// After a panic the work counts as unknown, and so is kept as a dead letter.
-unsafe extern "C" fn handles<D: Definition>(kind: u32, name: lockstep_bytes) -> bool {
-    let queue = std::str::from_utf8(borrow(name)).unwrap_or("");
-    let work = match kind {
-        ffi::LOCKSTEP_WORK_TIMER => Work::Timer(borrow(name)),
-        ffi::LOCKSTEP_WORK_JOB => Work::Job(queue),
-        _ => Work::Answer(queue),
-    };
-
-    panics::catch(None, || D::MACHINE.handles.unwrap()(work)).unwrap_or(false)
-}
-
-unsafe extern "C" fn handler<D: Definition>(raw: *mut lockstep_state, request: lockstep_bytes) -> c_int {
-    call(raw, |state| {
-        let methods = D::MACHINE.service.unwrap().methods;
-        let method = &methods[state.command().method as usize];
-        method.run(state, borrow(request))
-    })
-}
-
-unsafe fn borrow_job(job: &lockstep_job) -> Job<'_> {
-    Job {
-        id: borrow_text(job.id),
-        queue: borrow_text(job.queue),
-        request: borrow(job.request),
+        let result = function(self.view.table_calls(), self.view.raw, &mut scan);
+        self.position = scan.position;
+        result
     }
 }
 
-/// Run a function of the application, and convert its result to a C code.
-unsafe fn call(raw: *mut lockstep_state, function: impl FnOnce(&State) -> Result) -> c_int {
-    let state = State(View { raw });
-    match panics::catch(Some(&state), || function(&state)) {
-        Ok(Ok(())) => 0,
-        Ok(Err(Refusal { code, why })) => {
-            (state.calls().reject)(raw, lend(why.as_bytes()));
-            code.into()
+impl<'call, Row: Message, Order> Iterator for Scan<'call, Row, Order> {
+    type Item = (&'call [u8], Row);
+
+    #[track_caller]
+    fn next(&mut self) -> Option<Self::Item> {
+        let (id, row) = self.run(|calls, state, scan| unsafe {
+            (calls.next)(state, scan).then(|| (borrow(scan.id), borrow(scan.row)))
+        })?;
+        Some((id, self.table.load(id, row)))
+    }
+
+    fn count(mut self) -> usize {
+        self.run(|calls, state, scan| unsafe { (calls.count)(state, scan) }) as usize
+    }
+}
+
+/// The runtime has already recorded why the call fails, which overrides this rejection.
+fn require(has_succeeded: bool) -> Result {
+    has_succeeded
+        .then_some(())
+        .ok_or_else(|| Refusal::new(status::ABORTED, "a table operation has failed"))
+}
+
+/// The name of a table or an index, as a C string. A constant has no fixed address, so an operation passes a temporary
+/// spec with only the name, by which the runtime finds the spec of the schema.
+#[derive(Clone, Copy)]
+pub(crate) struct Name([u8; 32]);
+
+impl Name {
+    /// The runtime checks the characters when it loads the plugin.
+    const fn new(name: &str) -> Self {
+        let mut bytes = [0; 32];
+        assert!(name.len() < bytes.len(), "the name may have at most 31 characters");
+
+        let mut at = 0;
+        while at < name.len() {
+            bytes[at] = name.as_bytes()[at];
+            at += 1;
         }
-        Err(text) => (state.calls().fault)(raw, lend(text.as_bytes())),
-    }
-}
-
-// --- memory ---
-
-/// The system's allocator, which aborts as soon as it fails. By errno, lockstep then sees a lack of memory, and skips
-/// no command. Rust itself would first print, which can change errno, and would let `try_reserve` differ between
-/// replicas.
-struct Allocator;
-
-#[global_allocator]
-static ALLOCATOR: Allocator = Allocator;
-
-fn or_abort(memory: *mut u8) -> *mut u8 {
-    if memory.is_null() {
-        std::process::abort();
-    }
-    memory
-}
-
-unsafe impl GlobalAlloc for Allocator {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        or_abort(System.alloc(layout))
+        Self(bytes)
     }
 
-    unsafe fn realloc(&self, memory: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        or_abort(System.realloc(memory, layout, bytes))
+    pub(crate) fn table_spec(&self) -> lockstep_table_spec {
+        lockstep_table_spec {
+            name: self.0.as_ptr().cast(),
+            r#type: ptr::null(),
+            decode: None,
+            release: None,
+            indexes: [ptr::null(); ffi::LOCKSTEP_INDEXES_MAX],
+            find_type: ptr::null(),
+            context: ptr::null(),
+        }
     }
 
-    unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        System.dealloc(memory, layout)
+    pub(crate) fn index_spec(&self) -> lockstep_index_spec {
+        lockstep_index_spec {
+            name: self.0.as_ptr().cast(),
+            keys: None,
+            is_unique: false,
+            context: ptr::null(),
+        }
+    }
+
+    /// Decode a row of the table with this name.
+    #[track_caller]
+    fn load<Row: Message>(&self, id: &[u8], bytes: &[u8]) -> Row {
+        match Row::from_bytes(bytes) {
+            Ok(row) => row,
+            Err(_) => panic!(
+                "the row {}/{} is not a valid {}",
+                String::from_utf8_lossy(&self.0).trim_end_matches('\0'),
+                id.escape_ascii(),
+                std::any::type_name::<Row>()
+            ),
+        }
     }
 }

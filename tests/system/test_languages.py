@@ -230,11 +230,12 @@ class Crate(LanguageCase):
         facts += [(f"LOCKSTEP_GRPC_{name}", number) for name, number in statuses]
         for name, body in re.findall(r"pub struct (\w+) \{(.*?)\n\}", ffi, re.DOTALL):
             facts.append((f"sizeof(struct {name})", f"std::mem::size_of::<{name}>()"))
-            for member in re.findall(r"pub (\w+):", body):
+            for member in re.findall(r"pub ([\w#]+):", body):
+                in_c = member.removeprefix("r#")
                 place = f"place(|s: *const {name}| unsafe {{ std::ptr::addr_of!((*s).{member}) }})"
                 facts += [
-                    (f"offsetof(struct {name}, {member})", f"{place}.0"),
-                    (f"sizeof(((struct {name} *)0)->{member})", f"{place}.1"),
+                    (f"offsetof(struct {name}, {in_c})", f"{place}.0"),
+                    (f"sizeof(((struct {name} *)0)->{in_c})", f"{place}.1"),
                 ]
         self.assertGreater(len(facts), 100)
         program = (
@@ -249,7 +250,7 @@ class Crate(LanguageCase):
         )
         self.shell(
             f"rustc --edition 2021 - -o facts && ./facts | cc -I{INCLUDE} "
-            "-include lockstep/service.h -fsyntax-only -xc -",
+            "-include lockstep/table.h -fsyntax-only -xc -",
             source=program,
         )
 

@@ -105,7 +105,7 @@ long_seeds() {
 long_soak() {
     local -x LOCKSTEP_FULL=1
     local budget timeout_multiplier=15 system_jobs=$jobs
-    ensure build test typescript node system soak
+    ensure build test typescript node system soak prost
     set_budget 100 "$full_minutes"
     built && test_system --suite smoke --suite system --suite extended
 }
@@ -113,7 +113,7 @@ long_soak() {
 long_stalls() {
     local budget before_tests=(python3 tests/stall.py)
     has_root stalls || return 0
-    ensure build test typescript node system
+    ensure build test typescript node system prost
     set_budget 100 "$full_minutes"
     built && test_system
 }
@@ -208,7 +208,7 @@ long_packages() {
     built && check "installations from a git URL" system_python tests/system/test_installation.py
 
     has_micromamba packages || return 0
-    ensure build test typescript node tarball bare
+    ensure build test typescript node tarball bare prost
     check_packages_and_chart
 
     check "the archive: build" tools/dist/tarball.py build/package || return

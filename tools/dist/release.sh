@@ -60,7 +60,9 @@ done
 
 (
     cd "$source/sdk/rust"
-    CARGO_HOME=$work/cargo /usr/bin/cargo package --offline --quiet --no-verify --allow-dirty
+    # A newer cargo resolves the optional dependency, so it needs a registry.
+    CARGO_HOME=$work/cargo /usr/bin/cargo package --offline --quiet --no-verify --allow-dirty \
+        --config 'source.crates-io.replace-with="debian"' --config 'source.debian.directory="/usr/share/cargo/registry"'
     mv target/package/*.crate "$out"
 )
 

@@ -1,0 +1,120 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Messages, and the methods of a service whose handlers take and return them.
+
+use crate::ffi;
+use crate::service::{Handler, Method, Step};
+use crate::{Result, State, View};
+use std::marker::PhantomData;
+use std::mem::transmute;
+use std::ops::Deref;
+
+/// A request, a response or a row, in the protobuf wire format.
+///
+/// With the feature `prost`, every type that prost generates is a `Message`. For another library, implement this trait.
+pub trait Message: Sized + 'static {
+    /// Encode the message. Equal messages must have equal bytes on every replica, so a map must be in key order.
+    fn to_bytes(&self) -> Vec<u8>;
+
+    /// Decode a message, or reject with `INVALID_ARGUMENT`.
+    fn from_bytes(bytes: &[u8]) -> Result<Self>;
+}
+
+#[cfg(feature = "prost")]
+impl<M: prost::Message + Default + 'static> Message for M {
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+
+    // The text is fixed, so that a reply does not depend on the release of prost.
+    fn from_bytes(bytes: &[u8]) -> Result<Self> {
+        Self::decode(bytes)
+            .map_err(|_| crate::Refusal::new(crate::status::INVALID_ARGUMENT, "the message is malformed"))
+    }
+}
+
+/// [`Method::command`] with messages: `command("/shop.v1.Shop/Restock", restock)`.
+pub const fn command<Request: Message, Response: Message>(
+    path: &'static str,
+    handler: fn(&State, Request) -> Result<Response>,
+) -> Method {
+    let run: Run = |function, state, request| {
+        let handler = unsafe { transmute::<fn(), fn(&State, Request) -> Result<Response>>(function) };
+        state.reply(handler(state, Request::from_bytes(request)?)?.to_bytes())
+    };
+    typed(path, ffi::LOCKSTEP_METHOD_COMMAND, handler as *const (), run)
+}
+
+/// [`Method::operator_command`] with messages.
+pub const fn operator_command<Request: Message, Response: Message>(
+    path: &'static str,
+    handler: fn(&State, Request) -> Result<Response>,
+) -> Method {
+    Method {
+        kind: ffi::LOCKSTEP_METHOD_OPERATOR_COMMAND,
+        ..command(path, handler)
+    }
+}
+
+/// [`Method::pipelined_command`] with messages.
+pub const fn pipelined_command<Request: Message, Response: Message>(
+    path: &'static str,
+    handler: fn(&State, Request) -> Result<Response>,
+) -> Method {
+    Method {
+        kind: ffi::LOCKSTEP_METHOD_PIPELINED_COMMAND,
+        ..command(path, handler)
+    }
+}
+
+/// [`Method::query`] with messages: `query("/shop.v1.Shop/GetOrder", get_order)`.
+pub const fn query<Request: Message, Response: Message>(
+    path: &'static str,
+    handler: fn(&View, Request) -> Result<Response>,
+) -> Method {
+    let run: Run = |function, state, request| {
+        let handler = unsafe { transmute::<fn(), fn(&View, Request) -> Result<Response>>(function) };
+        state.reply(handler(state, Request::from_bytes(request)?)?.to_bytes())
+    };
+    typed(path, ffi::LOCKSTEP_METHOD_QUERY, handler as *const (), run)
+}
+
+/// [`Method::streaming_query`] with messages. The request is `None` in a step that resumes the stream.
+pub const fn streaming_query<Request: Message, Response: Message>(
+    path: &'static str,
+    handler: fn(&Stream<Response>, Option<Request>) -> Result,
+) -> Method {
+    let run: Run = |function, state, request| {
+        let handler = unsafe { transmute::<fn(), fn(&Stream<Response>, Option<Request>) -> Result>(function) };
+        let step = unsafe { Step::of(state) };
+        let request = step.has_request().then(|| Request::from_bytes(request)).transpose()?;
+        handler(&Stream(step, PhantomData), request)
+    };
+    typed(path, ffi::LOCKSTEP_METHOD_QUERY, handler as *const (), run)
+}
+
+/// A [`Step`] that sends messages.
+pub struct Stream<Response>(Step, PhantomData<Response>);
+
+impl<Response> Deref for Stream<Response> {
+    type Target = Step;
+
+    fn deref(&self) -> &Step {
+        &self.0
+    }
+}
+
+impl<Response: Message> Stream<Response> {
+    /// Send a response.
+    pub fn send(&self, response: &Response) {
+        self.0.send(response.to_bytes());
+    }
+}
+
+/// Restores the real type of `function`, and calls it. A constant cannot hold a closure with captures, so a method
+/// keeps the author's handler without its type, beside the one function that knows that type.
+pub(crate) type Run = unsafe fn(function: fn(), &State, request: &[u8]) -> Result;
+
+const fn typed(path: &'static str, kind: u32, handler: *const (), run: Run) -> Method {
+    let function = unsafe { transmute::<*const (), fn()>(handler) };
+    Method::new(path, kind, Handler::Typed(function, run))
+}
