@@ -18,6 +18,8 @@ extern const struct embedded_file embedded_build_files[];
 extern const struct embedded_file embedded_templates[];
 /* For `machine new --service`: the channel configuration of examples/service, in each language. */
 extern const struct embedded_file embedded_channels[];
+/* For `machine new --rust`: the crate lockstep-state. */
+extern const struct embedded_file embedded_crate[];
 /* For `machine new --typescript`: the npm package lockstep-machine. Empty without that extension. */
 extern const struct embedded_file embedded_package[];
 

@@ -17,6 +17,10 @@ template_files = files(
   service / 'bank.txt',
   service / 'bank.proto',
   service / 'Makefile',
+  templates / 'rust/Cargo.toml',
+  templates / 'rust/Makefile',
+  templates / 'rust/build.rs',
+  templates / 'rust/service.rs',
 )
 channel_files = files(
   service / 'Channel.java',
@@ -44,6 +48,7 @@ embed = find_program('embed.sh')
 foreach name, embedded : {
   'templates': [template_files, extension_template_files],
   'channels': channel_files,
+  'crate': crate_files,
   'package': extension_package_files,
   'build_files': [machine_headers, files('../../sdk/build.sh'), lib_machine, extension_build_files],
 }

@@ -11,12 +11,16 @@
 #include "cli/common/output.h"
 #include "cli/kit/embedded.h"
 #include "kit/harness/message.h"
-#include "cli/local/local_cluster.h"
 #include "statemachine/records/address.h"
 
 /* The flags before FLAG_CPP select a starter. */
-enum { FLAG_ENTITIES, FLAG_GO, FLAG_PLAIN, FLAG_SERVICE, FLAG_SQL, FLAG_TYPESCRIPT, FLAG_CPP };
-enum { STARTER_FILES_MAX = 6, STARTER_STEPS = 6, FILE_NAME_BYTES = 2 * LOCKSTEP_WORD_BYTES };
+enum { FLAG_ENTITIES, FLAG_GO, FLAG_PLAIN, FLAG_SERVICE, FLAG_SQL, FLAG_TYPESCRIPT, FLAG_RUST, FLAG_CPP };
+enum {
+    STARTER_FILES_MAX = 6,
+    STARTER_DIRECTORIES_MAX = 2,
+    STARTER_STEPS = 6,
+    FILE_NAME_BYTES = 2 * LOCKSTEP_WORD_BYTES
+};
 
 struct starter_step {
     const char *command, *comment;
@@ -29,6 +33,7 @@ struct starter_directory {
 };
 
 static const struct starter_directory package_directory = {"lockstep-machine", "the library", embedded_package};
+static const struct starter_directory crate_directory = {"lockstep-state", "the crate", embedded_crate};
 static const struct starter_directory channel_directory = {"channel", "the gRPC channel for your clients",
                                                            embedded_channels};
 
@@ -37,7 +42,7 @@ static const struct starter_directory channel_directory = {"channel", "the gRPC 
 struct starter {
     bool flags[FLAG_CPP];
     const char *templates[STARTER_FILES_MAX + 1]; /* NAME or DIRECTORY/NAME; ends with NULL */
-    const struct starter_directory *directory;    /* NULL = none */
+    const struct starter_directory *directories[STARTER_DIRECTORIES_MAX + 1]; /* ends with NULL */
     struct starter_step steps[STARTER_STEPS];
 };
 
@@ -49,6 +54,7 @@ struct project {
     /* The files that have been written so far. */
     char paths[STARTER_FILES_MAX][FILE_NAME_BYTES];
     size_t path_count;
+    size_t directory_count;
 
     struct buffer scratch; /* for project_expand() */
 };
@@ -85,7 +91,7 @@ static const struct starter starters[] = {
     {
         .flags = {[FLAG_SERVICE] = true},
         .templates = {"bank.proto", "bank.c", "bank.txt", "Makefile"},
-        .directory = &channel_directory,
+        .directories = {&channel_directory},
         .steps = {
             {"machine build NAME.c NAME.proto", "build NAME.so, as `make` does"},
             {"machine run NAME.so", "open a prompt; try `Deposit {\"name\":\"ann\",\"cents\":5}`"},
@@ -93,6 +99,19 @@ static const struct starter starters[] = {
             {"machine check NAME.so", "list the methods"},
             STEP_WATCH("NAME.c NAME.proto"),
             {"state list", "in a second terminal: list the accounts"},
+        },
+    },
+    {
+        .flags = {[FLAG_SERVICE] = true, [FLAG_RUST] = true},
+        .templates = {"bank.proto", "rust/service.rs", "bank.txt", "rust/Cargo.toml", "rust/build.rs", "rust/Makefile"},
+        .directories = {&crate_directory, &channel_directory},
+        .steps = {
+            {"machine build Cargo.toml", "build NAME.so, as `make` does"},
+            {"machine run NAME.so", "open a prompt; try `Deposit {\"name\":\"ann\",\"cents\":5}`"},
+            {"machine test NAME.so NAME.txt", "check for crashes; `cargo test` runs the unit tests"},
+            {"machine check NAME.so", "list the methods"},
+            STEP_WATCH("Cargo.toml"),
+            {"list account", "in a second terminal: list the accounts"},
         },
     },
     {
@@ -110,7 +129,7 @@ static const struct starter starters[] = {
     {
         .flags = {[FLAG_PLAIN] = true, [FLAG_SERVICE] = true},
         .templates = {"plain-service.proto", "plain-service.c", "plain-service.txt", "Makefile"},
-        .directory = &channel_directory,
+        .directories = {&channel_directory},
         .steps = {
             {"machine build NAME.c NAME.proto", "build NAME.so, as `make` does"},
             {"machine run NAME.so", "open a prompt; try `Add {\"amount\":5}`, `Get {}`"},
@@ -124,7 +143,7 @@ static const struct starter starters[] = {
         .flags = {[FLAG_GO] = true, [FLAG_SERVICE] = true},
         .templates = {"templates/bank.proto", "bank.go", "bank_test.go", "templates/bank.txt", "go.mod",
                       "templates/Makefile"},
-        .directory = &channel_directory,
+        .directories = {&channel_directory},
         .steps = {
             {"machine build NAME.go NAME.proto", "build NAME.so, as `make` does; do this first"},
             {"machine run NAME.so", "open a prompt; try `Deposit {\"name\":\"ann\",\"cents\":5}`"},
@@ -149,7 +168,7 @@ static const struct starter starters[] = {
     {
         .flags = {[FLAG_TYPESCRIPT] = true},
         .templates = {"machine.ts", "machine.test.ts", "machine.txt", "package.json", "tsconfig.json"},
-        .directory = &package_directory,
+        .directories = {&package_directory},
         .steps = {
             {"machine build NAME.ts", "build NAME.so"},
             {"machine run NAME.so", "open a prompt; try `hold {\"seat\":7,\"buyer\":\"ada\"}`, `+ 10s`"},
@@ -165,6 +184,7 @@ static const struct starter starters[] = {
 /* clang-format off */
 #define VALID_COMBINATIONS                         \
     "use any of --plain, --service and --cpp"      \
+    "; or --rust alone"                            \
     WITH_ENTITIES("; or --entities [--cpp]", "")   \
     WITH_SQL("; or --sql [--cpp]", "")             \
     WITH_GO("; or --go alone", "")                 \
@@ -177,8 +197,8 @@ static const struct starter *starter_find(const struct cli *cli)
     bool flags[FLAG_CPP];
     for (int flag = 0; flag < FLAG_CPP; flag++) flags[flag] = cli->values[flag] != NULL;
 
-    if ((flags[FLAG_GO] || flags[FLAG_TYPESCRIPT]) && cli->values[FLAG_CPP] != NULL) return NULL;
-    if (flags[FLAG_GO]) flags[FLAG_SERVICE] = true;
+    if ((flags[FLAG_GO] || flags[FLAG_RUST] || flags[FLAG_TYPESCRIPT]) && cli->values[FLAG_CPP] != NULL) return NULL;
+    if (flags[FLAG_GO] || flags[FLAG_RUST]) flags[FLAG_SERVICE] = true;
 
     for (size_t i = 0; i < sizeof starters / sizeof starters[0]; i++)
         if (memcmp(starters[i].flags, flags, sizeof flags) == 0) return &starters[i];
@@ -255,7 +275,8 @@ static const char *starter_template_text(const char *wanted)
 /* The build tools look for these file names. */
 static bool starter_name_is_fixed(const char *name)
 {
-    static const char *const fixed[] = {"Makefile", "package.json", "tsconfig.json", "go.mod"};
+    static const char *const fixed[] = {"Makefile", "package.json", "tsconfig.json",
+                                        "go.mod",   "Cargo.toml",   "build.rs"};
 
     for (size_t i = 0; i < sizeof fixed / sizeof fixed[0]; i++)
         if (strcmp(name, fixed[i]) == 0) return true;
@@ -284,6 +305,18 @@ static int project_write_file(struct project *project, const char *template, cha
     return starter_write_text(path, project_expand(project, text));
 }
 
+/* Remove a directory that this command has created. */
+static void starter_remove_directory(const struct starter_directory *directory)
+{
+    for (const struct embedded_file *file = directory->files; file->name != NULL; file++) {
+        char path[2 * FILE_NAME_BYTES];
+        snprintf(path, sizeof path, "%s/%s", directory->path, file->name);
+        (void)unlink(path);
+    }
+
+    (void)rmdir(directory->path);
+}
+
 /* Write the whole directory, or nothing. Returns 0, or an errno. */
 static int starter_write_directory(const struct starter_directory *directory)
 {
@@ -296,7 +329,7 @@ static int starter_write_directory(const struct starter_directory *directory)
         error = starter_write_text(path, file->text);
     }
 
-    if (error != 0) cluster_remove(directory->path);
+    if (error != 0) starter_remove_directory(directory);
     return error;
 }
 
@@ -304,6 +337,7 @@ static int starter_write_directory(const struct starter_directory *directory)
 static int project_fail(const struct cli *cli, const struct project *project, const char *path, int error)
 {
     for (size_t i = 0; i < project->path_count; i++) (void)unlink(project->paths[i]);
+    for (size_t i = 0; i < project->directory_count; i++) starter_remove_directory(project->starter->directories[i]);
 
     bool has_project_name = strncmp(path, project->name, strlen(project->name)) == 0;
     const char *advice = has_project_name ? "choose another name or directory" : "choose another directory";
@@ -321,9 +355,10 @@ static int project_write(const struct cli *cli, struct project *project)
         project->path_count++;
     }
 
-    if (starter->directory != NULL) {
-        int error = starter_write_directory(starter->directory);
-        if (error != 0) return project_fail(cli, project, starter->directory->path, error);
+    for (size_t i = 0; starter->directories[i] != NULL; i++) {
+        int error = starter_write_directory(starter->directories[i]);
+        if (error != 0) return project_fail(cli, project, starter->directories[i]->path, error);
+        project->directory_count++;
     }
 
     /* Without a module of its own, channel.go would fail `go build ./...`, and add all of gRPC to the dependencies. */
@@ -340,8 +375,11 @@ static void project_print_text(const struct cli *cli, struct project *project)
     for (size_t i = 1; i < project->path_count; i++)
         printf("%s %s", i + 1 < project->path_count ? "," : " and", project->paths[i]);
 
-    const struct starter_directory *directory = project->starter->directory;
-    if (directory != NULL) printf(", and %s in %s/", directory->description, directory->path);
+    for (size_t i = 0; i < project->directory_count; i++) {
+        const struct starter_directory *directory = project->starter->directories[i];
+        printf(", %s%s in %s/", i + 1 < project->directory_count ? "" : "and ", directory->description,
+               directory->path);
+    }
 
     puts(". Next:");
     if (project->starter->flags[FLAG_TYPESCRIPT]) puts("  npm install");
@@ -366,7 +404,8 @@ static void project_print_json(struct project *project)
     Output__Created *output = OUTPUT(Created, .n_files = 0);
 
     for (size_t i = 0; i < project->path_count; i++) OUTPUT_ADD(output, files, project->paths[i]);
-    if (starter->directory != NULL) OUTPUT_ADD(output, files, output_text(starter->directory->path));
+    for (size_t i = 0; i < project->directory_count; i++)
+        OUTPUT_ADD(output, files, output_text(starter->directories[i]->path));
 
     for (size_t i = 0; i < STARTER_STEPS; i++)
         OUTPUT_ADD(output, next, output_text(project_expand(project, starter->steps[i].command)));
@@ -409,6 +448,7 @@ static const struct cli_flag starter_flags[] = {
     [FLAG_SQL] = {"sql", NULL, WITH_SQL("create a managed state machine that keeps its data in SQLite", NULL)},
     [FLAG_TYPESCRIPT] = {"typescript", NULL,
                          WITH_TYPESCRIPT("create an npm project with a managed state machine in NAME.ts", NULL)},
+    [FLAG_RUST] = {"rust", NULL, "create a Cargo project with a gRPC service in NAME.rs"},
     [FLAG_CPP] = {"cpp", NULL, "use C++20 instead of C"},
     {0},
 };

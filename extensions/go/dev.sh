@@ -14,7 +14,7 @@ short_system_test+=([go]=system_go_without_go)
 long_go() {
     local file
     has_micromamba "state machines in Go" || return 0
-    ensure build test typescript node system golibs
+    ensure build test typescript node system golibs prost
     built || return
 
     check "Go: from conda-forge, with Debian's libraries" system_python -m harness.go || return

@@ -112,10 +112,16 @@ class FromGit(unittest.TestCase):
         (example / "Cargo.toml").write_text(
             manifest.replace('path = "../../../sdk/rust"', f'git = "{URL}", rev = "{COMMIT}"')
         )
-        self.shell(example, f"PKG_CONFIG_PATH={self.prefix}/lib/pkgconfig cargo build --quiet")
+        self.shell(example, f"PATH=/usr/bin PKG_CONFIG_PATH={self.prefix}/lib/pkgconfig cargo build --quiet")
 
         self.assertIn("git+file:", (example / "Cargo.lock").read_text())
         self.shell(example, "echo open alice | lockstep machine run target/debug/*.so")
+
+    def test_cargo_finds_the_runtime_beside_the_binary(self):
+        shutil.copytree(settings.SOURCE / "examples/bank/rust", self.project, dirs_exist_ok=True)
+        self.shell(self.project, f"sed -i 's|../../../sdk|{self.prefix}/share/lockstep|' Cargo.toml; cargo build")
+
+        self.shell(self.project, "echo open alice | lockstep machine run target/debug/*.so")
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ import unittest
 import urllib.error
 import urllib.request
 
-from harness import installation, privileges, process, programs, settings, typescript
+from harness import installation, privileges, process, programs, rust, settings, typescript
 from harness.guides import guide_blocks
 from harness.waiting import until
 
@@ -147,6 +147,14 @@ class Archive(unittest.TestCase):
         programs.run(self.home / "opt/lockstep/bin/lockstep", "machine", "build", "seats.ts", directory=self.home)
 
         self.in_bare_root("lockstep machine test seats.so seats.txt")
+
+    def test_a_rust_project_finds_the_runtime_of_the_archive_without_pkg_config(self):
+        self.on_host("lockstep machine new bank --rust; mkdir .cargo")
+        (self.home / ".cargo/config.toml").write_text(rust.DEBIAN_CRATES)
+        self.on_host("diff -r lockstep-state opt/lockstep/share/lockstep/rust")
+
+        self.assertIn("ok. 2 passed", self.on_host("unset PKG_CONFIG_PATH; cargo test"))
+        self.in_bare_root("lockstep machine test target/debug/libbank.so bank.txt --rounds 1")
 
     def test_openssl_works_and_no_file_refers_to_the_build_host(self):
         self.in_bare_root("lockstep cert ca --cluster test")

@@ -8,6 +8,9 @@ The paragraph before a block of code names its file last, and says what to do wi
 A diff has one hunk for each paragraph of its block. A paragraph with "Ctrl-C" stops all that runs in other terminals.
 The test has a network of its own, so the commands keep their ports. Each host of the last page is a further namespace.
 
+The page of another language has sections with the tutorial's headings. Such a section replaces the C++ in the
+tutorial's section, and follows that section if it has no C++.
+
 The tutorial's short form, which CI runs, follows every page but omits the random searches.
 """
 
@@ -20,7 +23,7 @@ import shutil
 import signal
 import urllib.request
 
-from harness import network, process, settings
+from harness import network, process, rust, settings
 from harness.case import Case, main, say
 from harness.waiting import until
 
@@ -51,9 +54,15 @@ def matches(shown, output):
     return re.fullmatch(pattern, output) is not None
 
 
+def sections(text):
+    """The text below each heading."""
+    parts = re.split(r"(?m)^#+ (.*)\n", text)
+    return dict(zip(parts[1::2], parts[2::2]))
+
+
 def without_header(text):
     """An example's file begins with comments that the pages do not show."""
-    return re.sub(r"\A((//|#) .*\n)+", "", text)
+    return re.sub(r"\A((//|#) .*\n\n?)+", "", text)
 
 
 class Reader(Case):
@@ -73,7 +82,9 @@ class Reader(Case):
         self.pids = {}  # of the local cluster's nodes
 
     def follow(self, page):
-        text = page.read_text().replace(SHOWN_NETWORK, network.PREFIX)
+        self.follow_text(page.read_text().replace(SHOWN_NETWORK, network.PREFIX))
+
+    def follow_text(self, text):
         instruction = ""
 
         for language, code, paragraph in BLOCK_OR_PARAGRAPH.findall(text):
@@ -90,11 +101,11 @@ class Reader(Case):
                 self.use_code(instruction, language, code)
 
     def use_code(self, instruction, language, code):
-        file = self.project / re.findall(r"`(\w+\.(?:cpp|proto|txt|py|toml|yml))`", instruction)[-1]
+        file = self.project / re.findall(r"`(\w+\.(?:cpp|rs|go|proto|txt|py|toml|yml))`", instruction)[-1]
 
         if language == "diff":
             text = self.patched(file.read_text(), code)
-        elif above := re.search(r"above `(\w+)`", instruction):
+        elif above := re.search(r"above `([^`]+)`", instruction):
             text = file.read_text()
             start = text.rindex("\n", 0, text.index(above[1])) + 1
             text = f"{text[:start]}{code}\n{text[start:]}"
@@ -185,6 +196,8 @@ class Reader(Case):
 
 
 class Tutorial(Reader):
+    sources = [EXAMPLES / "shop/shop.cpp"]
+
     def run_command(self, host, command, shown):
         if settings.FULL or not SEARCH.match(command):
             super().run_command(host, command, shown)
@@ -219,12 +232,62 @@ class Tutorial(Reader):
         self.stop_terminals()
 
         self.maxDiff = None
-        for file in (EXAMPLES / "shop").iterdir():
-            if file.name not in ("README.md", ".clang-format"):
-                written = (self.project / file.name).read_text().replace(network.PREFIX, SHOWN_NETWORK)
-                self.assertEqual(without_header(file.read_text()), written, file.name)
+        shared = [file for file in EXAMPLES.glob("shop/*") if file.suffix in (".proto", ".txt", ".py", ".toml")]
+        for file in shared + self.sources:
+            written = (self.project / file.name).read_text().replace(network.PREFIX, SHOWN_NETWORK)
+            self.assertEqual(without_header(file.read_text()), written, file.name)
 
         self.run_command("", "lockstep machine test shop.so shop.txt --simulate 2", "...")
+
+
+class Translation:
+    """Turns Tutorial into the test of another language, whose page is `guide`."""
+
+    def setUp(self):
+        super().setUp()
+        self.translated = sections(self.guide.read_text())
+        self.pending = ""  # the section of the guide that has not been followed yet
+
+    def follow_text(self, text):
+        for heading, section in sections(text).items():
+            self.pending = self.translated.get(heading, "")
+            if self.pending or "```cpp" in section:
+                link = os.path.relpath(self.guide, settings.SOURCE / "docs/tutorial")
+                self.assertIn(f"({link}#{heading.lower().replace(' ', '-')})", section)
+
+            super().follow_text(section)
+            self.follow_pending()
+
+    def follow_pending(self):
+        section, self.pending = self.pending, ""
+        super().follow_text(section)
+
+    def use_code(self, instruction, language, code):
+        if "`shop.cpp`" in instruction:
+            self.follow_pending()
+        else:
+            super().use_code(instruction, language, code)
+
+    def run_step(self, host, command, comment, shown):
+        if "--cpp" in command:
+            self.follow_pending()
+        else:
+            super().run_step(host, command, comment, shown.replace("shop.cpp shop.proto --out shop.so", "..."))
+
+
+class TutorialInRust(Translation, Tutorial):
+    guide = settings.SOURCE / "docs/rust.md"
+    sources = list(EXAMPLES.glob("shop/rust/*.rs"))
+
+    def setUp(self):
+        super().setUp()
+        self.environment.update(self.enterContext(rust.with_prost()))
+        self.environment["PATH"] = f"{self.directory}:{rust.PATH}"
+
+    def run_command(self, host, command, shown):
+        super().run_command(host, command, shown)
+        if command == "cargo test":
+            super().run_command(host, rust.CLIPPY, "")
 
 
 class Tables(Reader):

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-module shop
+module example.com/shop
 
 go 1.24
 
