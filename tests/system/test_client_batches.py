@@ -30,6 +30,8 @@ CALL_RESULTS = {
         "trailers": [{"name": "lockstep-cause", "value": "machine"}],
     },
     b"busy": {"status": EXHAUSTED, "trailers": [{"name": "lockstep-retry-after-ms", "value": "1"}]},
+    b"ok": {"response": b"deposited"},
+    b"no": {"status": EXHAUSTED, "trailers": [{"name": "lockstep-outcome", "value": "refused"}]},
     b"too-large": {"status": EXHAUSTED},
 }
 ANSWERS = {"rejected": "reject", "oversized": "x" * 20_000}  # by the name of the job
@@ -222,6 +224,13 @@ class CallBatches(WithFakes):
         self.assertEqual(client.query(query="a")["reply"], "alone")
 
     @behaviour
+    def test_each_call_of_a_service_has_its_own_key_and_outcome(self, client):
+        requests = [pb.QueryRequest(query=text).SerializeToString().hex() for text in (b"first", b"ok", b"no", b"ok")]
+        outcomes = client.call_together(method="bank.v1.Bank/Deposit", requests=requests)
+        self.assertEqual(outcomes[1:], ["deposited", "Refused", "deposited"])
+        self.assertEqual(len({call.idempotency_key for call in client.fake.batched[-3:]}), 3)
+
+    @behaviour
     def test_a_slow_query_has_its_own_deadline_and_delays_no_other(self, client):
         def is_left_behind():  # on a slow host the time may be over before the batch is sent
             calls = [{"query": "first"}, {"query": "slow", "timeout": 0.1}, {"query": "a"}]
@@ -354,7 +363,10 @@ class RealNodes(ClientsCase):
         for client in self.clients:
             bulk = client.start("propose_many", commands=[f"incr {client.own}-bulk 1"] * 100)
             calls = client.start("propose_together", calls=[{"command": f"incr {client.own} 1"}] * 100)
-            loads.append((bulk, calls))
+            keyed = [
+                {"command": f"incr {client.own}-keyed 1", "idempotency_key": f"{client.own}-{n}"} for n in range(100)
+            ]
+            loads.append((bulk, calls, client.start("propose_together", calls=keyed)))
             client.driver.open([DEAD]).close()  # the driver has read the earlier requests
 
         leader.kill()
@@ -362,9 +374,10 @@ class RealNodes(ClientsCase):
             follower.resume()
 
         counts = [str(count) for count in range(1, 101)]
-        for bulk, calls in loads:
+        for bulk, calls, keyed in loads:
             self.assertEqual(bulk.result(SECONDS), counts)
             self.assertCountEqual(calls.result(SECONDS), counts)
+            self.assertCountEqual(keyed.result(SECONDS), counts)
 
     def test_queries_and_the_answers_of_a_worker_share_calls_and_a_bad_answer_fails_alone(self):
         def count_calls(action):

@@ -46,6 +46,8 @@ const operations = {
         client.query(query, { ...options(call), consistency }).then(outcome, outcome),
       ),
     ),
+  call_together: ({ client, method, requests }) =>
+    Promise.all(requests.map((request) => client.call(method, Buffer.from(request, 'hex')).then(outcome, outcome))),
   ask_together: ({ client, address, messages }) =>
     Promise.all(messages.map((message) => client.ask(address, message).then(({ answer }) => answer, outcome))),
   async query({ client, query, consistency, max_staleness: staleness, after, ...request }) {

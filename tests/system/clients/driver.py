@@ -95,6 +95,10 @@ def op_call(client, request, **options):
     return {"reply": result.reply.hex(), "position": result.position}
 
 
+def op_call_together(client, method, requests):
+    return together(client, "call", [{"method": method, "request": bytes.fromhex(request)} for request in requests])
+
+
 def op_query(client, after=None, **options):
     return client.query(after=after and lockstep.Result(b"", position=0, **after), **options)
 
@@ -127,6 +131,7 @@ OPS = {
     "propose_many": op_propose_many,
     "propose_together": lambda client, calls: together(client, "propose", calls),
     "query_together": lambda client, calls: together(client, "query", calls),
+    "call_together": op_call_together,
     "ask_together": op_ask_together,
     "ask": lambda client, **options: client.ask(**options),
     "read": lambda client, **options: client.read(**options),
