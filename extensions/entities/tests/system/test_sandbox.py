@@ -132,7 +132,7 @@ class Build(MachineCase):
                 2,
                 "LOCKSTEP_ENTITIES is in an included file",
             ),
-            ("one.rs", "", 2, "run 'cargo build --release'"),
+            ("one.rs", "", 2, "name its Cargo.toml"),
             ("one.zig", "", 2, "one.zig is not a source file"),
         ]:
             self.assertIn(expected, self.build({name: text}, code=code))
