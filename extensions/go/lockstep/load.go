@@ -18,7 +18,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 	"unsafe"
 
 	"google.golang.org/protobuf/reflect/protodesc"
@@ -34,9 +33,6 @@ func init() {
 	// Go's own limit is 1 GB. An endless recursion must end as a crash, whose command is skipped, and not as a lack of
 	// memory, for which the replica would wait.
 	debug.SetMaxStack(32 << 20)
-
-	// The replicas' hosts may be in different time zones.
-	time.Local = time.UTC
 }
 
 //export lockstep_go_load

@@ -261,8 +261,8 @@ class Calls(Case):
         programs.run("cc", f"-I{settings.SOURCE}/sdk/include", source, "-o", source.with_suffix(""))
         self.run_script(f"? key\n= {programs.run(source.with_suffix(''))}\n")
 
-    def test_the_host_decides_neither_the_threads_nor_the_time_zone(self):
-        self.run_script("? runtime\n= 2 0\n", environment={"GOMAXPROCS": "32", "TZ": "Asia/Tokyo"})
+    def test_the_number_of_threads_does_not_grow_with_the_cores(self):
+        self.run_script("? runtime\n= 2\n", environment={"GOMAXPROCS": "32"})
 
     def test_a_violated_invariant_is_reported(self):
         self.assertIn("the forbidden key exists", self.run_script("put forbidden\n", code=1))

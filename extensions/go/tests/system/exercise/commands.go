@@ -184,7 +184,7 @@ func query(view *lockstep.View, line []byte) ([]byte, error) {
 		used, quota := view.Usage()
 		return show(0 < used && used < quota)
 	case "runtime":
-		return show(runtime.GOMAXPROCS(0), time.Unix(0, 0).Hour()) //lockstep:allow both are under test
+		return show(runtime.GOMAXPROCS(0)) //lockstep:allow it is under test
 	case "unpinned":
 		return show(early.UnpinnedText)
 	case "spin":
