@@ -18,7 +18,7 @@ CLIPPY = "cargo clippy --quiet --all-targets -- -A clippy::all -D clippy::correc
 def with_prost():
     """Yield the environment for Cargo. All tests share a target directory, so that prost is compiled only once. They
     take turns, because their plugins have the same names."""
-    home = settings.BUILD / "cargo"
+    home = settings.BUILD / "cargo-home"  # make fails if PATH has a directory with the name of a command
     home.mkdir(exist_ok=True)
 
     with open(home / "lock", "w", encoding="utf-8") as lock:
