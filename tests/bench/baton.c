@@ -137,6 +137,16 @@ int execvp(const char *file, char *const arguments[])
     return REAL(execvp)(program, arguments);
 }
 
+/* libuv's pool of threads sleeps in calls that cannot be replaced. Only the audit log uses it. */
+int uv_queue_work(void *loop, void *request, void (*work)(void *), void (*after_work)(void *, int));
+int uv_queue_work(void *loop, void *request, void (*work)(void *), void (*after_work)(void *, int))
+{
+    (void)loop;
+    work(request);
+    after_work(request, 0);
+    return 0;
+}
+
 /* --- sleeping --- */
 
 static uint64_t baton_ns(const struct timespec *time)
