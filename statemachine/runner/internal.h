@@ -239,6 +239,7 @@ struct runner {
     struct snapshot_fork fork; /* or this is, with snapshot_in_fork */
     uint8_t *frozen_sessions;
     uint64_t frozen_sessions_bytes;
+    uint64_t freeze_due_ns; /* when the next part of the sessions may be copied; 0 = now */
     struct {
         struct state_begin begin;
         struct lockstep_hash state_hash, sessions_hash, reply_hash;

@@ -102,6 +102,8 @@ struct runner_env {
      * continues with wrong results from the map, and its output is dropped. */
     void (*exit)(void *context);
 
+    bool rests; /* the host heeds runner_rest_ns(), so background work may pause. Needs now_ns */
+
     const struct reader_ops *readers;        /* NULL = no query is interrupted */
     const struct reader_ops *snapshot_forks; /* NULL = lockstep_machine.snapshot_in_fork is ignored */
 };
@@ -119,6 +121,9 @@ void runner_close(struct runner *runner);
 /* Do a limited amount of work: start, apply a run of entries, answer queries. true = there is more to do
  * immediately. */
 bool runner_work(struct runner *runner);
+
+/* After runner_work() has returned false: when to call it again even without a wake-up. UINT64_MAX = never. */
+uint64_t runner_rest_ns(const struct runner *runner);
 
 /* Write the frozen state into the channel, if a state is frozen. Equal states give equal bytes, unless only one has
  * been flushed. Also frees what the map no longer needs. */

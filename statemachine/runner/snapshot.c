@@ -32,6 +32,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/copy.h"
 #include "base/crc32c.h"
@@ -44,8 +45,10 @@ enum {
     MAGIC = 0x4e53534c, /* "LSSN" */
     CRC_FROM = 8,
     RUN_BYTES_MAX = 1 << 16,
-    FREEZE_STEP_BYTES = 256 << 10, /* takes about 50 us of the state machine's time */
+    FREEZE_STEP_BYTES = 256 << 10, /* takes 50 to 500 us of the state machine's time, mostly for page faults */
     FREEZE_RUN_NS_PER_BYTE = 4,    /* after a long run, a step takes about a twentieth of the run's time */
+    FREEZE_REST_PER_STEP = 3,      /* commands keep three quarters of the thread's time */
+    FREEZE_REST_NS_MAX = 3000000,  /* for the case that the step was preempted */
 };
 
 /* The next snapshot is due when the entries since the last snapshot have this many times its size. So at most a
@@ -341,6 +344,32 @@ static void freeze_step(struct runner *runner)
     frozen_hand_over(runner);
 }
 
+/* Copying a million keys with their replies takes over 100 ms, and all members begin it at the same entry. Without
+ * rests, that would halve their throughput meanwhile, and occupy a CPU that the node's other threads may need. */
+static bool freeze_may_rest(const struct runner *runner)
+{
+    const bool commands_wait = runner->stalled || runner->board->paused_index != 0;
+    return runner->env.rests && runner->frozen_info.begin.purpose == STATE_FOR_STORAGE && !commands_wait;
+}
+
+static void freeze_step_if_due(struct runner *runner)
+{
+    const uint64_t began_ns = runner_clock_ns(runner);
+    if (began_ns < runner->freeze_due_ns) return;
+
+    freeze_step(runner);
+    const uint64_t ended_ns = runner_clock_ns(runner);
+    runner->freeze_due_ns = ended_ns + MIN(FREEZE_REST_PER_STEP * (ended_ns - began_ns), FREEZE_REST_NS_MAX);
+}
+
+uint64_t runner_rest_ns(const struct runner *runner)
+{
+    if (runner->frozen != FROZEN_FREEZING) return UINT64_MAX;
+
+    const uint64_t now_ns = runner_clock_ns(runner);
+    return runner->freeze_due_ns - MIN(now_ns, runner->freeze_due_ns);
+}
+
 /* Release the frozen state, once the writer thread is finished with it or the runner closes. */
 static void frozen_release(struct runner *runner)
 {
@@ -375,6 +404,11 @@ bool runner_snapshot_step(struct runner *runner)
     if (purpose != STATE_UNWANTED) freeze(runner, purpose);
 
     if (runner->frozen != FROZEN_FREEZING) return false;
+    if (freeze_may_rest(runner)) {
+        freeze_step_if_due(runner);
+        return false;
+    }
+
     freeze_step(runner);
     return true;
 }

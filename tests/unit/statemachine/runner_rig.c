@@ -227,6 +227,7 @@ static uint64_t rig_now_ns(void *context)
 int rig_prepare(struct runner_rig *rig)
 {
     const struct runner_env env = {.context = rig,
+                                   .rests = rig->rests,
                                    .wake_node = rig_wake_node,
                                    .wake = rig_wake,
                                    .wait = rig_wait,

@@ -55,6 +55,7 @@ struct runner_rig {
     uint16_t kind;
 
     uint64_t look_ns, now_ns; /* look_ns passes at each look at the clock; 0 = the runner has no clock */
+    bool rests;               /* for the runner_env */
     const uint8_t *(*log_at)(void *rig, uint64_t offset); /* for the runner_env */
     void (*snapshotting)(void *rig, bool active, uint64_t sessions_bytes);
     uint64_t (*disk_read_bytes)(void *rig);

@@ -252,12 +252,11 @@ TEST(a_wanted_snapshot_waits_until_the_frozen_state_is_written) /* T41 */
     ck_assert(!collect(&first));
 }
 
-TEST(slow_commands_hold_a_snapshot_of_many_replies_back_for_one_entry)
+static void start_with_many_replies(void)
 {
     static char put[8000] = "put key ";
     memset(put + strlen(put), 'x', sizeof put - 1 - strlen(put));
     rig.setup.sessions.replies_bytes = 4 << 20;
-    rig.look_ns = 20000000;
     start(0);
     entry(&rig, put);
     for (unsigned i = 0; i < rig.setup.sessions.sessions_max; i++) {
@@ -265,12 +264,51 @@ TEST(slow_commands_hold_a_snapshot_of_many_replies_back_for_one_entry)
         for (rig.seq = 1; rig.seq <= rig.setup.sessions.window; rig.seq++) entry(&rig, "get key");
         run();
     }
+}
+
+TEST(slow_commands_hold_a_snapshot_of_many_replies_back_for_one_entry)
+{
+    rig.look_ns = 20000000;
+    start_with_many_replies();
     raft_index applied = rig.last.index;
     for (unsigned i = 0; i < 3; i++) entry(&rig, "get key");
     rig_commit(&rig);
     rig.channel.board->snapshot_wanted = STATE_FOR_STORAGE;
     (void)runner_work(rig.runner);
     ck_assert_uint_eq(rig_status(&rig).applied_index, applied + 1);
+    ck_assert_uint_eq(rig.wakes[RUNNER_WRITER], 1);
+}
+
+TEST(a_snapshot_of_many_replies_rests_between_its_steps)
+{
+    rig.look_ns = 1000;
+    rig.rests = true;
+    start_with_many_replies();
+    ck_assert_uint_eq(runner_rest_ns(rig.runner), UINT64_MAX);
+
+    rig.channel.board->snapshot_wanted = STATE_FOR_STORAGE;
+    ck_assert(!runner_work(rig.runner));
+    ck_assert_uint_gt(runner_rest_ns(rig.runner), 0);
+
+    /* While the clock stands still, no wake-up leads to another step. */
+    rig.look_ns = 0;
+    for (unsigned i = 0; i < 100; i++) ck_assert(!runner_work(rig.runner));
+    ck_assert_uint_eq(rig.wakes[RUNNER_WRITER], 0);
+
+    for (uint64_t rest_ns; (rest_ns = runner_rest_ns(rig.runner)) != UINT64_MAX; (void)runner_work(rig.runner))
+        rig.now_ns += rest_ns;
+    ck_assert_uint_eq(rig.wakes[RUNNER_WRITER], 1);
+}
+
+TEST_LOOP(a_snapshot_does_not_rest_while_commands_wait_for_it, 0, 2)
+{
+    rig.look_ns = 1000;
+    rig.rests = true;
+    start_with_many_replies();
+
+    rig.channel.board->snapshot_pauses = _i == 0;
+    rig.channel.board->snapshot_wanted = _i == 0 ? STATE_FOR_STORAGE : STATE_FOR_SUCCESSOR;
+    while (runner_work(rig.runner)) continue;
     ck_assert_uint_eq(rig.wakes[RUNNER_WRITER], 1);
 }
 
