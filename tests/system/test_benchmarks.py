@@ -8,6 +8,7 @@ from harness import process, programs, settings
 from harness.case import Case, main
 
 FIGURE = r"[^|]*\| [\d,.]+"  # the rest of a row's name, and the number in the next cell
+SMALL_SERVICE = "--orders 2000 --calls 1000 --rounds 1 --seconds 0.2"
 
 
 def needs(*extensions):
@@ -34,7 +35,7 @@ class Benchmarks(Case):
             self.assertRegex(out, name + FIGURE)
 
     @needs("etcd", "typescript")
-    def test_run_replaces_every_table_of_the_guide_and_nothing_else(self):
+    def test_run_and_service_replace_every_table_of_the_guide_and_nothing_else(self):
         tree, page = pathlib.Path(self.directory), "docs/performance.md"
         (tree / "docs").mkdir()
         (tree / "README.md").touch()
@@ -45,14 +46,14 @@ class Benchmarks(Case):
 
         options = "--compare --ring --scale --minutes 0.01 --length 0.01 --rounds 1"
         self.bench("run", options, "--dir", tree, "--tree", tree)
+        self.bench("service", SMALL_SERVICE, "--no-release", "--publish", "--dir", tree, "--tree", tree)
 
         filled = re.subn(r"(?s)(<!-- bench: (?!end)\w+ -->\n)[^<]*\d \|[^<]*", r"\1", (tree / page).read_text())
         self.assertEqual(filled, (empty, empty.count("<!-- bench: end")))
         self.assertIn("leader frozen", (tree / "docs/speed.svg").read_text())
 
     def test_service_measures_the_shop_in_two_builds(self):
-        options = "--orders 2000 --calls 1000 --rounds 1 --seconds 0.2"
-        out = self.bench("service", options, "--old-build", settings.BUILD, "--dir", self.directory)
+        out = self.bench("service", SMALL_SERVICE, "--old-build", settings.BUILD, "--dir", self.directory)
         self.check_rows(out, "CPU time with keys", "p99.9", "pauses of the host", "slowest batch")
 
     def test_features_measures_the_rows_of_the_core_and_of_the_extensions(self):
