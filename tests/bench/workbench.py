@@ -106,9 +106,10 @@ class Workbench(contextlib.ExitStack):
         return popen
 
     def measure(self, row: Row) -> float:
-        """Return the CPU time of one item in microseconds, including the work that the node does afterwards."""
+        """Return the CPU time of one item in microseconds, including the work that the node does afterwards. All
+        processes must be idle."""
         items = row.items or self.count
-        before = cpu_seconds_when_idle()
+        before = cpu_seconds()
         if isinstance(row.run, str):
             self.shell(row.run)
         else:

@@ -41,7 +41,7 @@ def prepare_export(bench: Workbench) -> None:
 
 SCENARIOS = [
     Scenario(
-        200_000, prepare_import, [Row("`import etcd`", "key", "lockstep import etcd --from $ETCD", prints_items=False)]
+        100_000, prepare_import, [Row("`import etcd`", "key", "lockstep import etcd --from $ETCD", prints_items=False)]
     ),
     Scenario(
         100_000, prepare_export, [Row("`export etcd`", "key", "lockstep export etcd --to file", prints_items=False)]
