@@ -71,6 +71,7 @@ static bool caller_transcode_response(struct caller *caller, struct slice respon
         0)
         return true;
 
+    (void)fflush(stdout); /* the error comes after the earlier responses */
     caller->has_ended = true;
     caller->exit_code = cli_fail(caller->cli, EXIT_FAILED, caller->what, "the call has succeeded; do not send it again",
                                  "the response cannot be shown as JSON: %s", why);
