@@ -23,12 +23,16 @@ def repeated(command: str) -> str:
     return f"for run in $(seq {RUNS}); do {command}; done"
 
 
-def propose_values(bench: Workbench, value: str) -> None:
+def start_with_history(bench: Workbench) -> None:
+    """A node keeps many events and results only after it has had a watcher."""
     bench.start(bench.build.catalog())
-    bench.write("commands", (f"put key{number % 1000} {value}" for number in range(bench.count)))
+    bench.shell("lockstep propose put key first; lockstep watch key --from 1 --count 1")
 
-    # A node keeps events only after it has had a watcher.
-    bench.shell("lockstep watch key --timeout 100ms; lockstep propose - <commands")
+
+def propose_values(bench: Workbench, value: str) -> None:
+    start_with_history(bench)
+    bench.write("commands", (f"put key{number % 1000} {value}" for number in range(bench.count)))
+    bench.shell("lockstep propose - <commands")
 
 
 def fill_table(bench: Workbench, is_indexed: bool = False) -> None:
@@ -59,8 +63,7 @@ def fill_indexed_table(bench: Workbench) -> None:
 
 
 def call_service(bench: Workbench) -> None:
-    bench.start(bench.build.catalog())
-    bench.shell("lockstep watch key --timeout 100ms")
+    start_with_history(bench)
     put = bench.node.client.channel.unary_unary("/catalog.v1.Catalog/Put")
 
     in_flight: collections.deque = collections.deque()
