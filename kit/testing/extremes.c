@@ -301,7 +301,7 @@ static void extremes_change_line(struct extremes *extremes, const struct machine
     buffer_close(&request);
 
     if (is_changed) {
-        free(line->text);
+        line->ordinary_text = line->text;
         line->text = (char *)text.memory;
     } else {
         buffer_close(&text);

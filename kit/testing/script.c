@@ -17,20 +17,26 @@
 static const char *script_add(struct buffer *script, struct buffer text, uint64_t seed)
 {
     kit_append(&text, (struct slice){"", 1});
-    struct script_line line = {(char *)text.memory, seed};
+    struct script_line line = {.text = (char *)text.memory, .seed = seed};
     kit_append(script, BYTES_OF(line));
     return line.text;
 }
 
+static void script_line_free(struct script_line *line)
+{
+    free(line->text);
+    free(line->ordinary_text);
+}
+
 void script_truncate(struct buffer *script, size_t count)
 {
-    for (size_t i = count; i < SCRIPT_COUNT(*script); i++) free(SCRIPT_LINES(*script)[i].text);
+    for (size_t i = count; i < SCRIPT_COUNT(*script); i++) script_line_free(&SCRIPT_LINES(*script)[i]);
     buffer_truncate(script, count * sizeof(struct script_line));
 }
 
 void script_close(struct buffer *script)
 {
-    for (size_t i = 0; i < SCRIPT_COUNT(*script); i++) free(SCRIPT_LINES(*script)[i].text);
+    for (size_t i = 0; i < SCRIPT_COUNT(*script); i++) script_line_free(&SCRIPT_LINES(*script)[i]);
     buffer_close(script);
 }
 

@@ -12,6 +12,7 @@ struct script_line {
     /* Decides whether a batch ends or a snapshot falls here. Each line has its own seed, so that these places stay when
      * other lines are removed. */
     uint64_t seed;
+    char *ordinary_text; /* before script_add_extremes() changed the line; NULL = unchanged */
 };
 #define SCRIPT_LINES(script) ITEMS(struct script_line, script)
 #define SCRIPT_COUNT(script) ITEM_COUNT(struct script_line, script)

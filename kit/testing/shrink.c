@@ -31,6 +31,20 @@ static bool shrink_try(struct shrinker *s, const struct probe *probe, size_t fir
     return fails;
 }
 
+/* Undo the extreme values that the failure does not need, because they would look like its cause. */
+static void shrink_extremes(struct shrinker *s, uint64_t deadline_ns)
+{
+    const struct failure *f = s->failure;
+
+    for (size_t i = 0; i < SCRIPT_COUNT(f->lines) && clock_read_ns(CLOCK_MONOTONIC) < deadline_ns; i++) {
+        const struct script_line extreme = SCRIPT_LINES(f->lines)[i];
+        if (extreme.ordinary_text == NULL) continue;
+
+        SCRIPT_LINES(f->lines)[i].text = extreme.ordinary_text;
+        if (!shrink_try(s, f->probe, 0, 0)) SCRIPT_LINES(f->lines)[i] = extreme;
+    }
+}
+
 static void shrink_search(struct shrinker *s)
 {
     const struct failure *f = s->failure;
@@ -48,6 +62,8 @@ static void shrink_search(struct shrinker *s)
             if (!shrink_try(s, f->probe, at, at + chunk)) at += chunk;
         if (chunk > 1 || SCRIPT_COUNT(f->lines) == count) chunk /= 2;
     }
+
+    shrink_extremes(s, deadline_ns);
 }
 
 /* Run the earlier probes on the short script, and blame the first that fails. A nondeterministic state machine can
