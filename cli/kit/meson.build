@@ -20,7 +20,9 @@ template_files = files(
   templates / 'rust/Cargo.toml',
   templates / 'rust/Makefile',
   templates / 'rust/build.rs',
+  templates / 'rust/service.proto',
   templates / 'rust/service.rs',
+  templates / 'rust/service.txt',
 )
 channel_files = files(
   service / 'Channel.java',

@@ -103,7 +103,8 @@ static const struct starter starters[] = {
     },
     {
         .flags = {[FLAG_SERVICE] = true, [FLAG_RUST] = true},
-        .templates = {"bank.proto", "rust/service.rs", "bank.txt", "rust/Cargo.toml", "rust/build.rs", "rust/Makefile"},
+        .templates = {"rust/service.proto", "rust/service.rs", "rust/service.txt", "rust/Cargo.toml", "rust/build.rs",
+                      "rust/Makefile"},
         .directories = {&crate_directory, &channel_directory},
         .steps = {
             {"machine build Cargo.toml", "build NAME.so, as `make` does"},

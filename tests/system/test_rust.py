@@ -83,12 +83,13 @@ class Template(CargoCase):
         self.shell(rust.CLIPPY)
 
         self.shell("mkdir c && cd c && lockstep machine new my_shop --service && make")
-        self.shell("lockstep machine test my_shop.so my_shop.txt --from c/my_shop.so --rounds 3")
+        self.shell("lockstep machine test my_shop.so c/my_shop.txt --from c/my_shop.so --rounds 3")
 
     def test_a_map_has_the_same_bytes_in_every_process(self):
-        self.shell(r"sed -i 's/^message .* {/&\n  map<string, int32> labels = 9;/' my_shop.proto")
+        self.shell(r"sed -i 's/^message \(Deposit\|AccountB\).* {/&\n  map<string, int32> labels = 9;/' my_shop.proto")
         source = (self.project / "my_shop.rs").read_text()
         source = source.replace("cents: 0 }", "..Default::default() }")
+        source = source.replace("Request { name, cents })?", "Request { name, cents, ..Default::default() })?")
         source = source.replace("    let sum =", "    account.labels = request.labels;\n    let sum =")
         (self.project / "my_shop.rs").write_text(source)
 
