@@ -3,7 +3,7 @@
 
 use crate::ffi;
 use crate::service::{Handler, Method, Step};
-use crate::{Result, State, View};
+use crate::{status, Refusal, Result, State, View};
 use std::marker::PhantomData;
 use std::mem::transmute;
 use std::ops::Deref;
@@ -27,8 +27,7 @@ impl<M: prost::Message + Default + 'static> Message for M {
 
     // The text is fixed, so that a reply does not depend on the release of prost.
     fn from_bytes(bytes: &[u8]) -> Result<Self> {
-        Self::decode(bytes)
-            .map_err(|_| crate::Refusal::new(crate::status::INVALID_ARGUMENT, "the message is malformed"))
+        Self::decode(bytes).map_err(|_| Refusal::new(status::INVALID_ARGUMENT, "the message is malformed"))
     }
 }
 
@@ -39,7 +38,7 @@ pub const fn command<Request: Message, Response: Message>(
 ) -> Method {
     let run: Run = |function, state, request| {
         let handler = unsafe { transmute::<fn(), fn(&State, Request) -> Result<Response>>(function) };
-        state.reply(handler(state, Request::from_bytes(request)?)?.to_bytes())
+        state.reply(handler(state, read_request(request)?)?.to_bytes())
     };
     typed(path, ffi::LOCKSTEP_METHOD_COMMAND, handler as *const (), run)
 }
@@ -73,7 +72,7 @@ pub const fn query<Request: Message, Response: Message>(
 ) -> Method {
     let run: Run = |function, state, request| {
         let handler = unsafe { transmute::<fn(), fn(&View, Request) -> Result<Response>>(function) };
-        state.reply(handler(state, Request::from_bytes(request)?)?.to_bytes())
+        state.reply(handler(state, read_request(request)?)?.to_bytes())
     };
     typed(path, ffi::LOCKSTEP_METHOD_QUERY, handler as *const (), run)
 }
@@ -86,7 +85,7 @@ pub const fn streaming_query<Request: Message, Response: Message>(
     let run: Run = |function, state, request| {
         let handler = unsafe { transmute::<fn(), fn(&Stream<Response>, Option<Request>) -> Result>(function) };
         let step = unsafe { Step::of(state) };
-        let request = step.has_request().then(|| Request::from_bytes(request)).transpose()?;
+        let request = step.has_request().then(|| read_request(request)).transpose()?;
         handler(&Stream(step, PhantomData), request)
     };
     typed(path, ffi::LOCKSTEP_METHOD_QUERY, handler as *const (), run)
@@ -117,4 +116,9 @@ pub(crate) type Run = unsafe fn(function: fn(), &State, request: &[u8]) -> Resul
 const fn typed(path: &'static str, kind: u32, handler: *const (), run: Run) -> Method {
     let function = unsafe { transmute::<*const (), fn()>(handler) };
     Method::new(path, kind, Handler::Typed(function, run))
+}
+
+/// The rejection is the same as in C++, so that an upgrade between the languages changes no answer.
+fn read_request<Request: Message>(bytes: &[u8]) -> Result<Request> {
+    Request::from_bytes(bytes).map_err(|_| Refusal::new(status::INVALID_ARGUMENT, "the request is malformed"))
 }

@@ -5,7 +5,6 @@ import importlib
 import itertools
 import os
 import pathlib
-import re
 import shutil
 import sys
 import tempfile
@@ -56,10 +55,10 @@ class Shops(MachineCase):
             with self.subTest(plugin.parent.name):
                 self.assertIn("3 of 3 expectations held", self.shell("cpp", f"lockstep machine run {plugin} rules.txt"))
 
-                output = self.shell("cpp", f"lockstep machine test {plugin} shop.txt --simulate 2")
+                output = self.shell("cpp", f"lockstep machine test {plugin} shop.txt --rounds 5 --simulate 2")
                 self.assertRegex(output, r"(?m)^ok  simulator ")
-                output = self.shell("cpp", f"lockstep machine test {plugin} shop.txt --from {previous}")
-                self.assertEqual(re.findall(r"(?m)^ok  (upgrade|answers) ", output), ["upgrade", "answers"])
+                output = self.shell("cpp", f"lockstep machine test {plugin} shop.txt --rounds 5 --from {previous}")
+                self.assertRegex(output, r"(?ms)^ok  upgrade .*^ok  answers ")
 
     def call(self, method, request):
         return self.channel.call(getattr(self.shop, method), request)
