@@ -76,13 +76,13 @@ class Template(CargoCase):
         self.environment.update(self.enterContext(rust.with_prost()))
         self.shell("lockstep machine new my_shop --rust")
 
-    def test_the_project_passes_its_tests_and_behaves_like_the_one_in_c(self):
+    def test_the_project_passes_its_tests_and_behaves_like_the_one_in_cpp(self):
         output = self.shell("make test 2>&1")
         self.assertIn("ok. 2 passed", output)
         self.assertNotIn("warning", output)
         self.shell(rust.CLIPPY)
 
-        self.shell("mkdir c && cd c && lockstep machine new my_shop --service && make")
+        self.shell("mkdir c && cd c && lockstep machine new my_shop --service --cpp && make")
         self.shell("lockstep machine test my_shop.so c/my_shop.txt --from c/my_shop.so --rounds 3")
 
     def test_a_map_has_the_same_bytes_in_every_process(self):
