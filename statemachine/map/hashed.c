@@ -127,6 +127,9 @@ static bool hashed_grow_slots(struct hashed *hashed)
     const uint32_t count = (uint32_t)(hashed_next_slots_bytes(hashed) / sizeof *old_slots);
     if (!hashed_allocate_next_slots(hashed)) return false;
 
+    /* If the first access were a read, the kernel would have to provide its huge page of zeros, too. */
+    if (old_count == 0 && count * sizeof *old_slots == HUGE_PAGE_BYTES) huge_pages_touch(hashed->next_slots);
+
     hashed->slots = hashed->next_slots;
     hashed->next_slots = NULL;
     hashed->slot_count = count;

@@ -18,4 +18,10 @@ void huge_pages_touch(void *page);
 /* Takes the size of the allocation. Accepts NULL. */
 void huge_pages_free(void *memory, size_t bytes);
 
+/* Return the spare memory to the system. From now on, up to bytes_max of the huge pages that are freed stay as spares,
+ * which serve later allocations of the same size without a page fault. The initial limit is 0. */
+void huge_pages_reset_spares(size_t bytes_max);
+
+size_t huge_pages_spare_bytes(void);
+
 #endif

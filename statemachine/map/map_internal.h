@@ -36,7 +36,7 @@ struct map {
 
     /* For map_collect(). */
     struct layers_garbage *_Atomic garbage;
-    _Atomic bool has_much_garbage;
+    _Atomic uint64_t flushed_bytes; /* the size of the memtable in the garbage; 0 = it has none */
 };
 
 /* Whether each keyspace is one tree, with nothing below. */

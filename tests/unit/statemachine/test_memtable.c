@@ -9,6 +9,7 @@
 #include "lockstep/errors.h"
 #include "statemachine/map/huge_pages.h"
 #include "statemachine/map/layers_internal.h"
+#include "statemachine/map/map_internal.h"
 #include "tests/support/heap.h"
 #include "tests/support/unit.h"
 
@@ -145,6 +146,74 @@ TEST(only_a_large_memtable_takes_huge_pages_and_its_flush_returns_all_memory)
     ck_assert_int_eq(msync(huge_page, HUGE_PAGE_BYTES, MS_ASYNC), -1);
     ck_assert_int_eq(errno, ENOMEM);
     ck_assert_int_le(heap_bytes, before_bytes + 2048);
+}
+
+static bool is_mapped(void *page)
+{
+    return msync(page, HUGE_PAGE_BYTES, MS_ASYNC) == 0;
+}
+
+TEST(freed_huge_pages_are_reused_as_zeros_up_to_a_limit)
+{
+    static const uint8_t zeros[4096];
+    uint8_t *kept = memset(huge_pages_allocate(HUGE_PAGE_BYTES), 1, HUGE_PAGE_BYTES);
+    uint8_t *surplus = huge_pages_allocate(HUGE_PAGE_BYTES);
+    huge_pages_reset_spares(HUGE_PAGE_BYTES);
+
+    huge_pages_free(kept, HUGE_PAGE_BYTES);
+    huge_pages_free(surplus, HUGE_PAGE_BYTES);
+    ck_assert(is_mapped(kept));
+    ck_assert(!is_mapped(surplus));
+
+    void *larger = huge_pages_allocate(2 * HUGE_PAGE_BYTES);
+    ck_assert_ptr_ne(larger, kept);
+    huge_pages_free(larger, 2 * HUGE_PAGE_BYTES);
+
+    ck_assert_ptr_eq(huge_pages_allocate(HUGE_PAGE_BYTES), kept);
+    for (size_t at = 0; at < HUGE_PAGE_BYTES; at += sizeof zeros) ck_assert_mem_eq(kept + at, zeros, sizeof zeros);
+
+    huge_pages_free(kept, HUGE_PAGE_BYTES);
+    ck_assert(is_mapped(kept));
+    huge_pages_reset_spares(0);
+    ck_assert(!is_mapped(kept));
+}
+
+static void do_nothing(void *context)
+{
+    (void)context;
+}
+
+/* Put values of 1,000 bytes, and flush them, although no SSTable gets the records. */
+static void fill_and_flush(struct map *map, uint32_t count)
+{
+    static const char value[1000];
+    struct lockstep_map *interface = &map->interface;
+    int rc = 0;
+    for (uint32_t i = 0; rc >= 0 && i < count; i++)
+        rc = interface->put(interface, 0, key_of(i), (struct lockstep_bytes){value, sizeof value});
+    ck_assert_int_ge(rc, 0);
+    ck_assert_int_eq(interface->commit(interface), 0);
+
+    ck_assert_int_eq(map_freeze(map, true), 0);
+    map_thaw(map);
+    map_set_tables(map, &(struct lsm_tables){0}, NULL, FLUSH_STORED);
+    map_collect(map);
+}
+
+TEST(a_flushed_memtable_leaves_its_huge_pages_until_a_snapshot_finds_them_unused)
+{
+    static const struct lockstep_host host = {.progress = do_nothing};
+    struct map *map;
+    ck_assert_int_eq(map_open(&(struct map_env){.host = &host, .on_reads = do_nothing}, &map), 0);
+    fill_and_flush(map, 1);
+
+    fill_and_flush(map, 10000);
+    ck_assert_uint_eq(huge_pages_spare_bytes(), HUGE_PAGE_BYTES);
+
+    ck_assert_int_eq(map_freeze(map, false), 0);
+    ck_assert_uint_eq(huge_pages_spare_bytes(), 0);
+    map_thaw(map);
+    map_close(map);
 }
 
 static size_t resident_huge_pages(void *memory, size_t bytes)
