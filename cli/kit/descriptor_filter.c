@@ -14,6 +14,8 @@ enum { SET_BYTES_MAX = 256 << 20 };
 /* More field numbers of descriptor.proto. */
 enum {
     DESCRIPTOR_FILE_EXTENSION = 7,
+    DESCRIPTOR_FILE_OPTIONS = 8,
+    DESCRIPTOR_OPTIONS_GO_PACKAGE = 11,
     DESCRIPTOR_MESSAGE_EXTENSION = 6,
     DESCRIPTOR_FIELD_PROTO3_OPTIONAL = 17,
 };
@@ -162,6 +164,16 @@ static void descriptor_filter_http_rules(struct buffer *out, struct slice file)
     }
 }
 
+static void descriptor_filter_go_package(struct buffer *out, struct slice file)
+{
+    const struct slice options = descriptor_field(file, DESCRIPTOR_FILE_OPTIONS);
+    const struct slice package = descriptor_field(options, DESCRIPTOR_OPTIONS_GO_PACKAGE);
+
+    if (package.size > 0) rewrite_append(out, package.data, package.size);
+    rewrite_append(out, ":", 1);
+    descriptor_filter_list(out, file, DESCRIPTOR_NAME);
+}
+
 static void descriptor_filter_run(struct buffer *out, const char *filter, struct lockstep_wire set)
 {
     struct slice file;
@@ -174,6 +186,8 @@ static void descriptor_filter_run(struct buffer *out, const char *filter, struct
         descriptor_filter_list_files(out, set, DESCRIPTOR_FILE_IMPORT);
     } else if (strcmp(filter, "http-rules") == 0) {
         while (descriptor_next(&set, DESCRIPTOR_SET_FILE, &file)) descriptor_filter_http_rules(out, file);
+    } else if (strcmp(filter, "go-packages") == 0) {
+        while (descriptor_next(&set, DESCRIPTOR_SET_FILE, &file)) descriptor_filter_go_package(out, file);
     } else if (strcmp(filter, "protobuf-c") == 0) {
         rewrite_fields(out, set, simplify_set);
     } else {

@@ -6,6 +6,7 @@
  *   lockstep --descriptor-filter packages <SET      the same for the package of each file that has one
  *   lockstep --descriptor-filter imports <SET       the same for the imports of each file
  *   lockstep --descriptor-filter http-rules <SET    print the name of each method that has a google.api.http option
+ *   lockstep --descriptor-filter go-packages <SET   print GO_PACKAGE:NAME for each file; the option may be empty
  *   lockstep --descriptor-filter protobuf-c <SET    print a simplified set, for protobuf-c's code generator */
 #ifndef LOCKSTEP_CLI_KIT_DESCRIPTOR_FILTER_H
 #define LOCKSTEP_CLI_KIT_DESCRIPTOR_FILTER_H

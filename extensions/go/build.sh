@@ -87,15 +87,19 @@ install_lockstep_module() (
     done
 )
 
-# Print protoc's arguments that put each named file without a go_package in this module into the package MODULE/pb.
+# Print protoc's arguments that add the module's own imported files to the named ones, and that put each of these files
+# into MODULE/pb unless its go_package is in the module. An import with the go_package of a named file counts as the
+# module's own, because the published package would register the named file a second time.
 map_go_packages() {
     protoc "@$work/protoc.arguments" -I"$PWD" --descriptor_set_out="$work/descriptors.named"
+    "$work/sdk/lockstep" --descriptor-filter go-packages <"$work/descriptors.named" >"$work/go-packages.named"
 
-    "$work/sdk/lockstep" --descriptor-filter files <"$work/descriptors.named" | while read -r name; do
-        sed -n "s|^-I\(.*\)|\1/$name|p" "$work/protoc.arguments" | tr '\n' '\0' |
-            xargs -0 grep -Eqs "^[^/]*\<go_package *= *[\"']${go_module}[/;\"']" ||
-            echo "--go_opt=M$name=$go_module/pb;pb"
-    done
+    filter_descriptors go-packages | awk -F '[;:]' -v module="$go_module" '
+        { package = $1; file = substr($0, index($0, ":") + 1); is_inside = index(package "/", module "/") == 1 }
+        NR == FNR { named_files[file]; named_packages[package]; next }
+        !is_inside && package != "" && !(package in named_packages) { next }
+        !(file in named_files) { print file }
+        !is_inside { print "--go_opt=M" file "=" module "/pb;pb" }' "$work/go-packages.named" -
 }
 
 # Generate the code with the module's own version of protobuf. Unchanged files keep their times, for editors and make.
@@ -109,14 +113,26 @@ generate_go() {
     mkdir "$work/generated"
     GO_ROOT=$go_root protoc "@$work/protoc.arguments" -I"$PWD" "@$work/protoc.go" --plugin="$work/protoc-gen-go" \
         --go_out="$work/generated" --go_opt=module="$go_module" ||
-        refuse "protoc-gen-go failed; see its messages above. Also name each imported file that has no go_package," \
-            "and make sure that go.mod has the line: tool $go_generator"
+        refuse "protoc-gen-go failed; see its messages above, and make sure that go.mod has the line:" \
+            "tool $go_generator"
 
     find "$work/generated" -type f -printf '%P\n' | while read -r file; do
         echo "$go_root/$file" >>"$work/generated.list"
         cmp -s "$work/generated/$file" "$go_root/$file" || install -D -m 644 "$work/generated/$file" "$go_root/$file"
     done
 }
+
+# A new module has no dependencies yet, and can be tidied only once its generated packages exist. Until then, download
+# only the generator: for the other packages, `go list` would choose the latest versions instead of gRPC's own.
+prepare_new_go_module() (
+    trap '[ $? = 0 ] || rm -f "$go_root/go.sum"' EXIT # so that the next build starts over
+
+    in_go_package go list -mod=mod -deps $go_generator >/dev/null ||
+        refuse "Go cannot download the module's dependencies; see its messages above. Without a network," \
+            "run this build and 'go mod vendor' on another host, and copy the module from there"
+    if uses proto; then generate_go "$@"; fi
+    in_go_package go mod tidy
+)
 
 # For `local --watch`: the files of all packages that the author can edit, except those that this build has written.
 list_go_inputs() {
@@ -162,15 +178,11 @@ build_go() {
     assemble_lockstep_module
     install_lockstep_module
 
-    # A new module has no dependencies yet. It can be tidied only once its generated packages exist.
-    if [ -f "$go_root/go.sum" ] || [ -d "$go_root/vendor" ]; then is_new=false; else is_new=true; fi
-    if $is_new; then
-        in_go_package go list -mod=mod -deps lockstep $go_generator >/dev/null ||
-            refuse "Go cannot download the module's dependencies; see its messages above. Without a network," \
-                "run this build and 'go mod vendor' on another host, and copy the module from there"
+    if [ ! -f "$go_root/go.sum" ] && [ ! -d "$go_root/vendor" ]; then
+        prepare_new_go_module "$@"
+    elif uses proto; then
+        generate_go "$@"
     fi
-    if uses proto; then generate_go "$@"; fi
-    if $is_new; then in_go_package go mod tidy; fi
 
     [ -z "$scratch" ] || list_go_inputs
 

@@ -105,6 +105,26 @@ class Builds(Project):
         generated = sorted(str(path.relative_to(self.root)) for path in self.root.rglob("*.pb.go"))
         self.assertEqual(generated, ["api/ours/ours.pb.go", "pb/my_shop.pb.go"])
 
+    def test_imported_files_are_generated_unless_another_module_has_them(self):
+        theirs = 'option go_package =\n"example.org/theirs/v1;theirs";'
+        imports = {"sibling": theirs, "plain": "", "ours": 'option go_package = "example.com/my_shop/api";'}
+        for name, option in imports.items():
+            (self.root / f"{name}.proto").write_text(f'syntax = "proto3";\n{option}')
+
+        lines = "".join(f'import "{name}.proto";\n' for name in (*imports, "google/protobuf/empty"))
+        self.change("my_shop.proto", "\nservice ", f"\n{lines}{theirs}\nservice ")
+        self.shell(BUILD)
+
+        generated = sorted(str(path.relative_to(self.root)) for path in self.root.rglob("*.pb.go"))
+        self.assertEqual(generated, ["api/ours.pb.go", "pb/my_shop.pb.go", "pb/plain.pb.go", "pb/sibling.pb.go"])
+
+    def test_a_failed_first_build_does_not_break_the_next_one(self):
+        self.change("my_shop.proto", "\nservice ", "\nservise ")
+        self.assertIn("protoc failed", self.shell(BUILD, 2))
+
+        self.change("my_shop.proto", "servise", "service")
+        self.shell(BUILD)
+
     def test_mistakes_in_the_project_get_advice(self):
         self.change("go.mod", "./.lockstep", "../old")
         self.assertIn("run: go mod edit", self.shell(BUILD, 2))

@@ -28,6 +28,7 @@ MODULES = {
     "google.golang.org/grpc": "",
     "google.golang.org/protobuf": "",
 }
+GRPC = "google.golang.org/grpc"  # the only one that requires the others
 OTHER_VERSION = "v1.0.0"  # of a module that lockstep does not require
 
 BUILD_SECONDS = settings.timeout(300)  # the first build compiles the standard library
@@ -73,16 +74,14 @@ def build(directory, *sources, flags=""):
     return directory / json.loads(out)["file"]
 
 
-def publish(module, versions, proxy):
-    """Add a module to the proxy. Its tests are left out, because they need more modules."""
-    version = versions[module]
-    requirements = "".join(f"require {other} {versions[other]}\n" for other in versions if other != module)
-    language = re.search(r"(?m)^go .*|\Z", debian_go_mod(module))[0]
-    go_mod = f"module {module}\n{language}\n{requirements}"
+def publish(module, version, go_mod, proxy):
+    """Add a release to the proxy. Its tests are left out, because they need more modules."""
+    go_mod = f"module {module}\n{go_mod}"
 
     directory = proxy / module / "@v"
-    directory.mkdir(parents=True)
-    (directory / "list").write_text(f"{version}\n")
+    directory.mkdir(parents=True, exist_ok=True)
+    with (directory / "list").open("a") as versions:
+        versions.write(f"{version}\n")
     (directory / f"{version}.info").write_text(json.dumps({"Version": version}))
     (directory / f"{version}.mod").write_text(go_mod)
 
@@ -94,18 +93,18 @@ def publish(module, versions, proxy):
                 archive.write(file, f"{module}@{version}/{file.relative_to(DEBIAN / module)}")
 
 
-def debian_go_mod(module):
-    path = DEBIAN / module / "go.mod"
-    return path.read_text() if path.exists() else ""
-
-
 def install_libraries():
     required = dict(re.findall(r"(\S+) (v\d\S*)", (MODULE / "go.mod").read_text()))
     versions = {module: required.get(module, OTHER_VERSION) for module in MODULES}
 
     shutil.rmtree(LIBRARIES, ignore_errors=True)
+    requirements = "".join(f"require {module} {versions[module]}\n" for module in MODULES if module != GRPC)
     for module in MODULES:
-        publish(module, versions, LIBRARIES / "proxy")
+        go_mod = "go 1.17\n" + (requirements if module == GRPC else "")
+        publish(module, versions[module], go_mod, LIBRARIES / "proxy")
+
+    # As on a real proxy, the latest release of a dependency may need a newer Go, so no build may choose it.
+    publish("google.golang.org/genproto", "v1.999.0", "go 1.999\n", LIBRARIES / "proxy")
 
 
 if __name__ == "__main__":
