@@ -18,6 +18,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 	"unsafe"
 
 	"google.golang.org/protobuf/reflect/protodesc"
@@ -33,6 +34,9 @@ func init() {
 	// Go's own limit is 1 GB. An endless recursion must end as a crash, whose command is skipped, and not as a lack of
 	// memory, for which the replica would wait.
 	debug.SetMaxStack(32 << 20)
+
+	// The runner sets TZ, but Go reads the environment with which the process started, and would use the host's zone.
+	time.Local = time.UTC
 }
 
 //export lockstep_go_load

@@ -22,7 +22,11 @@ static struct lockstep_scan *go_scan_open(const struct lockstep_table_spec *tabl
 
 	*scan = (struct lockstep_scan){.table = table, .index = index, .prefix = BYTES(prefix), .from = BYTES(from),
 	                               .to = BYTES(to), .page_token = BYTES(token), .reverse = reverse};
-	return lockstep_scan_open(go_current.state, scan) ? scan : NULL;
+	const bool is_open = lockstep_scan_open(go_current.state, scan);
+
+	// The engine has copied these strings, and C may not keep a pointer to them.
+	scan->prefix = scan->from = scan->to = scan->page_token = (struct lockstep_bytes){0};
+	return is_open ? scan : NULL;
 }
 */
 import "C"

@@ -19,9 +19,11 @@ static go_row go_row_get(size_t table, _GoString_ id)
 	return found;
 }
 
-static bool go_row_put(size_t table, _GoString_ id, _GoString_ row, uintptr_t decoded)
+// The engine decodes the row again for the index functions. The author's message could give other keys than the stored
+// row does when it is deleted, because an empty slice is decoded as nil, and a nil element as an empty message.
+static bool go_row_put(size_t table, _GoString_ id, _GoString_ row)
 {
-	return lockstep_table_put(go_current.state, go_spec(table), BYTES(id), BYTES(row), (const void *)decoded);
+	return lockstep_table_put(go_current.state, go_spec(table), BYTES(id), BYTES(row), NULL);
 }
 
 static bool go_row_delete(size_t table, _GoString_ id)
@@ -121,12 +123,7 @@ func (t *Table[Row]) Put(tx *Tx, id string, row Row) {
 		panic(fmt.Sprintf("lockstep: a row of the table %s is nil", t.name))
 	}
 	pair := lend(appendMessage(append(buffer, id...), row))
-
-	// The index functions get this message, which saves decoding it again.
-	decoded := holdRow(row)
-	hasSucceeded := C.go_row_put(t.number, pair[:len(id)], pair[len(id):], decoded)
-	lockstep_go_release(decoded)
-	abortUnless(bool(hasSucceeded))
+	abortUnless(bool(C.go_row_put(t.number, pair[:len(id)], pair[len(id):])))
 }
 
 // Delete deletes a row with its index entries, and reports whether it existed.

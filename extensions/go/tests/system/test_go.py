@@ -215,6 +215,9 @@ class Calls(Case):
             = true 0 []
         """)  # fmt: skip
 
+    def test_an_index_function_sees_a_row_as_it_is_stored(self):
+        self.run_script(USERS, "untag ada\n? tag any\n= [bob]\n")
+
     def test_a_failed_table_operation_rejects_the_call(self):
         out = self.run_script(USERS, """
             Save {"id":"eve","email":"ada@example.com"}
@@ -371,6 +374,9 @@ class OnNodes(MachineCase):
 
             self.assertEqual(len(ask_all(b"unpinned")), 2, "the two executables must make protobuf differ")
             self.assertEqual(len(ask_all(b"get texts/before") | ask_all(f"get texts/{number}".encode())), 1)
+
+    def test_local_time_is_utc_and_not_the_zone_of_the_host(self):
+        self.assertEqual(self.start().read(b"zone").reply, b"UTC")
 
     def test_a_long_query_runs_without_a_fork_and_an_export_with_one(self):
         node = self.start()

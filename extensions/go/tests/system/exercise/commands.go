@@ -56,6 +56,8 @@ func apply(tx *lockstep.Tx, command []byte) ([]byte, error) {
 		for i := range number(first) {
 			users.Put(tx, fmt.Sprintf("u%06d", i), &pb.User{Age: int32(i)})
 		}
+	case "untag":
+		users.Put(tx, first, &pb.User{Tags: []string{}})
 	case "fail":
 		tx.Put("failed", nil)
 		return []byte("unseen"), errorOf(first)
@@ -185,6 +187,8 @@ func query(view *lockstep.View, line []byte) ([]byte, error) {
 		return show(0 < used && used < quota)
 	case "runtime":
 		return show(runtime.GOMAXPROCS(0)) //lockstep:allow it is under test
+	case "zone":
+		return show(time.Unix(0, 0).Location())
 	case "unpinned":
 		return show(early.UnpinnedText)
 	case "spin":

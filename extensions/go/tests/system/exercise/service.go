@@ -34,6 +34,9 @@ var (
 	})
 
 	byTag = lockstep.NewMultiIndex("tag", func(user *pb.User) (keys []lockstep.Key) {
+		if user.Tags != nil {
+			keys = append(keys, lockstep.NewKey("any"))
+		}
 		for _, tag := range user.Tags {
 			keys = append(keys, lockstep.NewKey(tag))
 		}
