@@ -875,8 +875,8 @@ const struct probe probes[] = {
      "If so many messages are intended, add --skip cycles.",
      NEEDS_ENTITIES, .passes = probe_cycles},
     {"processes", "in a second process",
-     "The state machine is not deterministic. It probably uses an address, a clock, random numbers, or bytes that it\n"
-     "has not written, such as a struct's padding.\n"
+     "The state machine is not deterministic. It probably uses an address, the order of a hash map, a clock,\n"
+     "random numbers, or bytes that it has not written, such as a struct's padding.\n"
      "Take the time from time_ns, seed random numbers with the position, and clear structs with memset().",
      0, .passes = probe_repeat, .setup.has_wrong_clock = true},
     {"processes", "with other bytes in unused memory",
