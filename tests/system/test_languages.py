@@ -403,7 +403,7 @@ class Crate(LanguageCase):
         self.wait(lambda: "machine: a zero?in a line" in node.output.read_text())
         self.assertNotIn("on purpose", str(self.json("propose", "panic", code=5)))
         self.wait(lambda: re.search(r"panic: on purpose \(.*exercise\.rs:\d+\)", node.output.read_text()))
-        self.lockstep("machine", "upgrade", self.folder / "careless.so")
+        self.lockstep("machine", "upgrade", self.folder / "careless.so", "--confirm", self.nodes.name)
         self.assertEqual(node.read(b"all").reply, b"from=1;")
 
     def test_a_long_loop_over_pairs_runs_in_a_reader(self):  # H9
@@ -434,7 +434,8 @@ class Crate(LanguageCase):
             (b"job mails one", "the answers of the queue mails"),
         ):
             self.start("exercise.so").write(command)
-            self.assertIn(work, self.lockstep("machine", "upgrade", self.folder / "careless.so", code=5))
+            upgrade = ("machine", "upgrade", self.folder / "careless.so", "--confirm", self.nodes.name)
+            self.assertIn(work, self.lockstep(*upgrade, code=5))
             self.nodes.close()
 
     def test_a_lack_of_memory_neither_refuses_nor_skips_the_command(self):  # X11
