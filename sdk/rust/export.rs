@@ -246,7 +246,7 @@ unsafe fn borrow_job(job: &lockstep_job) -> Job<'_> {
 /// Run a function of the application, and convert its result to a C code.
 unsafe fn call(raw: *mut lockstep_state, function: impl FnOnce(&State) -> Result) -> c_int {
     let state = State(View { raw });
-    match panics::catch(Some(&state), || function(&state)) {
+    match panics::catch(Some(state.host()), || function(&state)) {
         Ok(Ok(())) => 0,
         Ok(Err(Refusal { code, why })) => {
             (state.calls().reject)(raw, lend(why.as_bytes()));

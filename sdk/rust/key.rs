@@ -52,6 +52,12 @@ impl KeyPart for [u8] {
     }
 }
 
+impl<const COUNT: usize> KeyPart for [u8; COUNT] {
+    fn append_to(&self, key: &mut Key) {
+        self.as_slice().append_to(key);
+    }
+}
+
 impl KeyPart for Key {
     fn append_to(&self, key: &mut Key) {
         key.0.extend(&self.0);

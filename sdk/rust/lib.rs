@@ -226,8 +226,7 @@ impl View {
 
     /// Write a line to the log of each node that makes this call.
     pub fn log(&self, line: &str) {
-        let host = self.host();
-        unsafe { (host.log)(host.context, c_text(line).as_ptr()) }
+        self.host().write_log(line);
     }
 
     /// Name the method that this call runs, such as `"transfer"`, for the metrics and the dashboard.
@@ -244,30 +243,12 @@ impl View {
     /// [`Pairs`] polls this for you, and then ends early. Check it before you assert that a loop has seen every pair.
     pub fn should_return(&self) -> bool {
         let host = self.host();
-        if !self.host_has(std::ptr::addr_of!(host.should_return)) {
+        if !host.has(std::ptr::addr_of!(host.should_return)) {
             return false;
         }
 
         host.should_return
             .map_or(false, |poll| unsafe { poll(host.context) } != 0)
-    }
-
-    /// Give the current stack to the fault that this call is about to report.
-    fn record_stack(&self) {
-        let host = self.host();
-        if !self.host_has(std::ptr::addr_of!(host.record_stack)) {
-            return;
-        }
-
-        if let Some(record) = host.record_stack {
-            unsafe { record(host.context) }
-        }
-    }
-
-    /// An older node has a shorter struct.
-    fn host_has<T>(&self, member: *const T) -> bool {
-        let host = self.host();
-        (member as usize - host as *const ffi::lockstep_host as usize) < host.size as usize
     }
 
     fn calls(&self) -> &lockstep_state_calls {
@@ -566,6 +547,28 @@ macro_rules! machine {
 }
 
 // --- between Rust and C ---
+
+impl ffi::lockstep_host {
+    fn write_log(&self, line: &str) {
+        unsafe { (self.log)(self.context, c_text(line).as_ptr()) }
+    }
+
+    /// Give the current stack to the fault that the running call is about to report.
+    fn record_stack(&self) {
+        if !self.has(std::ptr::addr_of!(self.record_stack)) {
+            return;
+        }
+
+        if let Some(record) = self.record_stack {
+            unsafe { record(self.context) }
+        }
+    }
+
+    /// An older node has a shorter struct.
+    fn has<T>(&self, member: *const T) -> bool {
+        (member as usize - self as *const Self as usize) < self.size as usize
+    }
+}
 
 const NO_BYTES: lockstep_bytes = lend(&[]);
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Catches a panic, and finds its source line. Only a panic hook can see that line and the stack.
 
-use crate::View;
+use crate::ffi::lockstep_host;
 use std::any::Any;
 use std::cell::Cell;
 use std::panic::{self, AssertUnwindSafe};
@@ -9,7 +9,7 @@ use std::ptr;
 
 /// What the hook needs to know about the running call, and what it finds out.
 struct Watch<'call> {
-    view: &'call View,
+    host: &'call lockstep_host,
     place: Cell<String>,
 }
 
@@ -27,17 +27,17 @@ pub fn install_hook() {
         match (watch, info.location()) {
             (Some(watch), Some(place)) if cfg!(panic = "unwind") => {
                 watch.place.set(format!(" ({}:{})", place.file(), place.line()));
-                watch.view.record_stack();
+                watch.host.record_stack();
             }
             _ => previous(info),
         }
     }));
 }
 
-/// Run a function, and turn its panic into a text. Within a call, the text ends with the source line.
-pub fn catch<T>(view: Option<&View>, function: impl FnOnce() -> T) -> Result<T, String> {
+/// Run a function, and turn its panic into a text. With a host, the text ends with the source line.
+pub fn catch<T>(host: Option<&lockstep_host>, function: impl FnOnce() -> T) -> Result<T, String> {
     let place = Cell::default();
-    let watch = view.map(|view| Watch { view, place });
+    let watch = host.map(|host| Watch { host, place });
 
     let outer = WATCH.with(|current| current.replace(watch.as_ref().map_or(ptr::null(), |watch| as_pointer(watch))));
     let result = panic::catch_unwind(AssertUnwindSafe(function));

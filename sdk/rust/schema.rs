@@ -6,7 +6,7 @@
 
 use crate::ffi::{self, lockstep_bytes, lockstep_table_spec};
 use crate::table::IndexFunction;
-use crate::{borrow, c_text, lend, panics, Index, Key, Message, Table};
+use crate::{borrow, borrow_text, c_text, lend, panics, Index, Key, Message, Table};
 use std::any::Any;
 use std::mem::size_of;
 use std::os::raw::c_void;
@@ -86,5 +86,12 @@ unsafe extern "C" fn keys<Row: Message>(result: *mut ffi::lockstep_index_keys, d
             IndexFunction::Repeated(keys) => keys(row).into_iter().for_each(add),
         }
     };
-    panics::catch(None, compute).is_ok()
+
+    let host = &*(*result).host;
+    let outcome = panics::catch(Some(host), compute);
+    if let Err(text) = &outcome {
+        let report = format!("the index {} fails: {text}", borrow_text((*(*result).index).name));
+        report.lines().for_each(|line| host.write_log(line));
+    }
+    outcome.is_ok()
 }

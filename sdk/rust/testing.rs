@@ -13,7 +13,7 @@
 
 use crate::json::Json;
 use crate::{status, Message, Refusal, Result};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
@@ -229,8 +229,10 @@ impl TestMachine {
 }
 
 impl Drop for TestMachine {
-    /// Waiting closes the input, at which the process exits.
+    /// The process exits at the end of its input. After a panic, it may still be writing output.
     fn drop(&mut self) {
+        drop(self.process.stdin.take());
+        let _ = io::copy(&mut self.output, &mut io::sink());
         let _ = self.process.wait();
     }
 }

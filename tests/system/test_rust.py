@@ -57,6 +57,12 @@ class WithoutProst(CargoCase):
         rows = self.shell("lockstep machine run target/debug/libnotes.so", input='Add {"text":"a 1"}\n? .rows note\n')
         self.assertIn('a  {"text":"a 1"}', rows)
 
+        fault = self.shell("! lockstep machine test target/debug/libnotes.so - 2>&1", input='Add {"text":"a x"}\n')
+        self.assertRegex(fault, r"(?s)the function of the index note.rank fails.*notes::Note::rank at")
+
+        log = self.shell("lockstep machine run target/debug/libnotes.so 2>&1 || true", input='Add {"text":"a x"}\n')
+        self.assertRegex(log, r"the index rank fails: panic: .*InvalidDigit.* \(notes.rs:\d+\)")
+
     @full_length_only
     def test_only_linking_needs_the_runtime(self):
         # Hide any installed lockstep, and the libraries that pkg-config knows.
@@ -96,6 +102,17 @@ class Template(CargoCase):
         labels = ",".join(f'"{letter}":1' for letter in "abcdefgh")
         script = f'Deposit {{"name":"ann","cents":1,"labels":{{{labels}}}}}\n'
         self.shell("make && lockstep machine test my_shop.so - --rounds 1", input=script)
+
+    @full_length_only
+    def test_a_change_of_an_imported_file_reaches_the_plugin(self):
+        imported = self.project / "event.proto"
+        imported.write_text(
+            'syntax = "proto3"; package events;\nimport "google/protobuf/empty.proto";\nmessage Event {}'
+        )
+        self.shell("""sed -i '/^package/a import "event.proto";' my_shop.proto && make""")
+
+        imported.write_text(imported.read_text().replace("Event", "RenamedEvent"))
+        self.shell("make && grep -q RenamedEvent my_shop.so")
 
 
 class Files(CargoCase):

@@ -97,6 +97,9 @@ fn apply(state: &State, command: &[u8]) -> Result {
         b"write other" => OTHERS.put(state, "a", &Other)?,
         b"break" => state.put("broken", ""),
         b"crash" => std::process::abort(),
+        b"chatter" => (2..1_500).for_each(|number| {
+            state.set_timer(key!(number), state.time_ns() + number * 1_000_000_000, "");
+        }),
         [b'@', data @ ..] => state.set_timer("alarm", state.time_ns() + 1_000_000_000, data),
         [b'&', request @ ..] => _ = state.job("mail", request),
         _ => state.emit(format!("by {}", state.client()), command),
@@ -155,7 +158,7 @@ mod tests {
 
     #[test]
     fn keys_have_the_encoding_of_the_c_header() {
-        let key = key!("a\0\x01\x02", -2, u64::MAX, true, key!(i64::MIN, ""));
+        let key = key!("a\0\x01\x02", -2, u64::MAX, true, key!(i64::MIN, b""));
         assert_eq!(key.as_ref(), std::fs::read("key.bin").unwrap());
     }
 
@@ -298,7 +301,8 @@ mod tests {
             (
                 |machine| {
                     machine.propose("@panic").unwrap();
-                    machine.advance(Duration::from_secs(1));
+                    machine.propose("chatter").unwrap(); // more ticks follow than a pipe holds
+                    machine.advance(Duration::from_secs(1_500));
                 },
                 "alarm",
             ),
