@@ -4,7 +4,6 @@ package main
 
 import (
 	"fmt"
-	"math"
 	"regexp"
 	"time"
 
@@ -19,6 +18,9 @@ import (
 //go:generate lockstep machine build bank.go bank.proto
 
 const payoutDelay = 10 * time.Second
+
+// Deposits stop far below the range of int64, which leaves room for refunds.
+const depositLimitCents = 1_000_000_000_000
 
 var accounts = lockstep.NewTable[*pb.AccountBalance]("account")
 
@@ -54,7 +56,7 @@ func deposit(tx *lockstep.Tx, request *pb.DepositRequest) (*pb.AccountBalance, e
 
 	account, _ := accounts.Get(tx, request.Name) // a missing row is empty
 	account.Name = request.Name
-	if request.Cents > math.MaxInt64-account.Cents {
+	if request.Cents > depositLimitCents-account.Cents {
 		return nil, status.Error(codes.OutOfRange, "the balance would be too large")
 	}
 
@@ -106,8 +108,11 @@ func finishPayout(tx *lockstep.Tx, job lockstep.Job, answer []byte) error {
 	if err := proto.Unmarshal(job.Request, &withdrawal); err != nil {
 		return err
 	}
-	_, err := deposit(tx, &pb.DepositRequest{Name: withdrawal.Name, Cents: withdrawal.Cents})
-	return err
+
+	account, _ := accounts.Get(tx, withdrawal.Name)
+	account.Cents += withdrawal.Cents
+	accounts.Put(tx, withdrawal.Name, account)
+	return nil
 }
 
 // Called once when an upgrade changes the version. Migrate your rows here.

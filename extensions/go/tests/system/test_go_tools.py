@@ -4,6 +4,7 @@
 import pathlib
 import shlex
 import shutil
+import textwrap
 
 from harness import go, ports, process, settings
 from harness.case import Case, main
@@ -78,6 +79,20 @@ class Builds(Project):
         self.shell("go test ./...")
         self.change("my_shop.go", '!= "declined"', '!= "denied"')
         self.assertIn("want 500 cents", self.shell("go test ./...", 1))
+
+    def test_the_template_refunds_a_payout_to_a_full_account(self):
+        self.shell(BUILD)
+        script = """
+            Deposit {"name":"ann","cents":5}
+            Withdraw {"name":"ann","cents":5}
+            Deposit {"name":"ann","cents":"9223372036854775807"}
+            Deposit {"name":"ann","cents":"1000000000000"}
+            + 10s
+            .work payouts declined
+            Balance {"name":"ann"}
+            = {"name":"ann","cents":"1000000000005"}
+        """
+        self.shell("lockstep machine run my_shop.so", stdin=textwrap.dedent(script))
 
     def test_a_vendored_clone_needs_no_network_and_another_directory_gives_the_same_plugin(self):
         self.assertIn("Without a network", self.shell(BUILD, 2, GOPROXY="off", GOMODCACHE=f"{self.directory}/empty"))
