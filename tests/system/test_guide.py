@@ -13,6 +13,7 @@ from harness.guides import VARYING, VARYING_WITH_UPGRADES, GuideCase, blurred, c
 from harness.waiting import until
 
 PYTHON_PLUGIN = '--plugin=protoc-gen-grpc="$(command -v grpc_python_plugin)"'
+README_BUG = "Finding bugs before your users do"
 LEASES_TEST = """
 #include <cassert>
 #include <map>
@@ -89,7 +90,8 @@ class GettingStarted(GuideCase):
         return 5 if "the state machine rejected the request" in shown else 0
 
     def test_the_readme_builds_starts_and_calls_its_state_machine(self):
-        self.follow([(command, shown or "...") for command, shown in steps("README.md")])
+        quick_start = [step for step in steps("README.md") if step not in steps("README.md", README_BUG)]
+        self.follow([(command, shown or "...") for command, shown in quick_start])
         self.stop_local()
 
     def test_the_code_is_at_most_90_columns_wide(self):
@@ -136,6 +138,24 @@ class GettingStarted(GuideCase):
         )
         self.follow(upgrade[-1:])  # only the new version has the query
         self.stop_local()
+
+
+class ReadmeBug(GuideCase):
+    def exit_code(self, shown, out):
+        return 1 if "the invariant is broken" in shown else 0
+
+    def test_the_kit_finds_the_race_and_shrinks_it_to_the_lines_shown(self):
+        pathlib.Path(self.directory, "examples").symlink_to(settings.SOURCE / "examples")
+        self.follow([(command, shown or "...") for command, shown in steps("README.md", README_BUG)])
+
+        # This seed draws an extreme quantity, which the failure does not need.
+        plain = '...\n    Restock {"sku":"s1","quantity":3}\n...the invariant is broken...'
+        self.follow([("lockstep machine test shop.so examples/shop/shop.txt --seed 1", plain)])
+
+    def test_the_excerpt_is_from_the_shop(self):
+        (excerpt,) = code_blocks("README.md", "cpp")
+        for line in excerpt.replace("    ...\n", "").splitlines():
+            self.assertIn(line, (settings.SOURCE / "examples/shop/shop.cpp").read_text())
 
 
 class Local(GuideCase):
