@@ -38,7 +38,6 @@ class Benchmarks(Case):
     def test_run_and_service_replace_every_table_of_the_guide_and_nothing_else(self):
         tree, page = pathlib.Path(self.directory), "docs/performance.md"
         (tree / "docs").mkdir()
-        (tree / "README.md").touch()
         empty = re.sub(
             r"(?s)(<!-- bench: (?!end)\w+ -->\n).*?(?=<!-- bench: end)", r"\1", (settings.SOURCE / page).read_text()
         )
@@ -51,6 +50,7 @@ class Benchmarks(Case):
         filled = re.subn(r"(?s)(<!-- bench: (?!end)\w+ -->\n)[^<]*\d \|[^<]*", r"\1", (tree / page).read_text())
         self.assertEqual(filled, (empty, empty.count("<!-- bench: end")))
         self.assertIn("leader frozen", (tree / "docs/speed.svg").read_text())
+        self.assertIn("the shop", (tree / "docs/summary.svg").read_text())
 
     def test_service_measures_the_shop_in_two_builds(self):
         out = self.bench("service", SMALL_SERVICE, "--old-build", settings.BUILD, "--dir", self.directory)
