@@ -6,7 +6,7 @@ use std::{env, path::PathBuf, process::Command};
 
 const LIBRARY: &str = "liblockstep-machine.a";
 
-/// The places in a build directory, in the archive, and in a prefix on Debian and on Fedora.
+/// The places in a build directory, in the archive, and in a prefix, also on Debian and on Fedora.
 fn beside_binary() -> Vec<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     let binary = env::split_paths(&path)
@@ -14,7 +14,7 @@ fn beside_binary() -> Vec<PathBuf> {
         .find(|file| file.is_file());
 
     let multiarch = format!("../lib/{}-linux-gnu", env::consts::ARCH);
-    let places = ["sdk", "../lib", &multiarch, "../lib64"];
+    let places = ["sdk", "..", "../lib", &multiarch, "../lib64"];
     binary.map_or(Vec::new(), |file| places.map(|place| file.with_file_name(place)).into())
 }
 
