@@ -8,8 +8,6 @@ import platform
 import shutil
 import tempfile
 import unittest
-import urllib.error
-import urllib.request
 
 from harness import installation, privileges, process, programs, rust, settings, typescript
 from harness.guides import guide_blocks
@@ -23,11 +21,6 @@ OLD_GLIBC = TOOLCHAIN / f"{CPU}-conda-linux-gnu/sysroot/lib64"
 
 USER = 4242
 AS_USER = ["setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"] if os.geteuid() == 0 else []
-
-
-def post(path, body):
-    with urllib.request.urlopen(f"http://127.0.0.1:7401{path}", body.encode(), settings.timeout(60)) as response:
-        return json.load(response)
 
 
 class Archive(unittest.TestCase):
@@ -116,10 +109,14 @@ class Archive(unittest.TestCase):
         self.on_host("lockstep machine new bank --service; make")
         self.start_cluster("--machine ./bank.so")
 
-        self.assertEqual(post("/bank.v1.Bank/Deposit", '{"name":"ann","cents":5}'), {"name": "ann", "cents": "5"})
+        # The node is in a user namespace, where it can identify only its own user.
+        def deposit(body):
+            url = "http://127.0.0.1:7401/bank.v1.Bank/Deposit"
+            return self.on_host(f"curl -s -w '\\n%{{http_code}}' -d '{body}' {url}").rpartition("\n")
+
+        self.assertEqual(json.loads(deposit('{"name":"ann","cents":5}')[0]), {"name": "ann", "cents": "5"})
         for malformed in ('{"name":', '{"colour":1}', '{"name":"ann","cents":1,"cents":2}'):
-            with self.assertRaisesRegex(urllib.error.HTTPError, "400"):
-                post("/bank.v1.Bank/Deposit", malformed)
+            self.assertEqual(deposit(malformed)[2], "400")
 
     def test_a_plugin_built_with_pkg_config_runs_in_the_simulator(self):
         shutil.copy(settings.SOURCE / "examples/bank/bank.c", self.home)
