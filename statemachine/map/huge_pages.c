@@ -28,10 +28,26 @@ static struct {
     size_t bytes, bytes_max;
 } huge_spares = {.lock = PTHREAD_MUTEX_INITIALIZER};
 
+static void huge_spares_lock(void)
+{
+    pthread_mutex_lock(&huge_spares.lock);
+}
+
+static void huge_spares_unlock(void)
+{
+    pthread_mutex_unlock(&huge_spares.lock);
+}
+
+/* A rehearsal allocates in a fork, which lacks the thread that may have held the lock. */
+__attribute__((constructor)) static void huge_spares_prepare_forks(void)
+{
+    (void)pthread_atfork(huge_spares_lock, huge_spares_unlock, huge_spares_unlock);
+}
+
 /* NULL = no spare has this size. */
 static void *huge_spare_take(size_t bytes)
 {
-    pthread_mutex_lock(&huge_spares.lock);
+    huge_spares_lock();
     struct huge_spare **link = &huge_spares.first;
     while (*link != NULL && (*link)->bytes != bytes) link = &(*link)->next;
 
@@ -40,7 +56,7 @@ static void *huge_spare_take(size_t bytes)
         *link = spare->next;
         huge_spares.bytes -= bytes;
     }
-    pthread_mutex_unlock(&huge_spares.lock);
+    huge_spares_unlock();
     if (spare == NULL) return NULL;
 
     ASAN_UNPOISON_MEMORY_REGION(spare, bytes);
@@ -50,38 +66,38 @@ static void *huge_spare_take(size_t bytes)
 /* false = the spares would exceed their limit. */
 static bool huge_spare_add(struct huge_spare *spare, size_t bytes)
 {
-    pthread_mutex_lock(&huge_spares.lock);
+    huge_spares_lock();
     const bool fits = huge_spares.bytes + bytes <= huge_spares.bytes_max;
     if (fits) huge_spares.bytes += bytes;
-    pthread_mutex_unlock(&huge_spares.lock);
+    huge_spares_unlock();
     if (!fits) return false;
 
     memset(spare, 0, bytes);
     ASAN_POISON_MEMORY_REGION(spare + 1, bytes - sizeof *spare);
 
-    pthread_mutex_lock(&huge_spares.lock);
+    huge_spares_lock();
     *spare = (struct huge_spare){huge_spares.first, bytes};
     huge_spares.first = spare;
-    pthread_mutex_unlock(&huge_spares.lock);
+    huge_spares_unlock();
     return true;
 }
 
 size_t huge_pages_spare_bytes(void)
 {
-    pthread_mutex_lock(&huge_spares.lock);
+    huge_spares_lock();
     const size_t bytes = huge_spares.bytes;
-    pthread_mutex_unlock(&huge_spares.lock);
+    huge_spares_unlock();
     return bytes;
 }
 
 void huge_pages_reset_spares(size_t bytes_max)
 {
-    pthread_mutex_lock(&huge_spares.lock);
+    huge_spares_lock();
     struct huge_spare *spare = huge_spares.first;
     for (const struct huge_spare *each = spare; each != NULL; each = each->next) huge_spares.bytes -= each->bytes;
     huge_spares.first = NULL;
     huge_spares.bytes_max = bytes_max;
-    pthread_mutex_unlock(&huge_spares.lock);
+    huge_spares_unlock();
 
     for (struct huge_spare *next; spare != NULL; spare = next) {
         next = spare->next;
