@@ -15,7 +15,7 @@ __attribute__((noinline)) static void check(const std::string &word)
     if (word == "number") throw 7;
     if (word == "refusal") throw lockstep::Error(4, "for the client");
     if (word == "memory") std::vector<char>().reserve(SIZE_MAX / 4);
-    for (long left = word == "spin" ? 100000000 : 0; left > 0; left--) continue;
+    for (long left = word == "spin" ? 500000000 : 0; left > 0; left--) continue;
 }
 
 static int apply(lockstep_state *state, lockstep_bytes command)
