@@ -103,7 +103,10 @@ void work_program_start(struct work_program *program, const char *command, const
     pid_t parent = getpid();
     bool has_pipe = pipe2(ends, O_CLOEXEC) == 0 && fcntl(ends[0], F_SETFL, O_NONBLOCK) == 0;
     pid_t pid = has_pipe ? fork() : -1;
-    if (pid == 0) program_become(command, job, ends[1], parent);
+    if (pid == 0) {
+        close(ends[0]); /* the pipe may have taken the last descriptor, and standard input needs one */
+        program_become(command, job, ends[1], parent);
+    }
 
     *program = (struct work_program){.pid = pid > 0 ? pid : 0, .output_fd = ends[0]};
     if (pid > 0) {
