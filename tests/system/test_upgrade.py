@@ -365,5 +365,62 @@ class Kv(Procedure):
         self.step(f"{KEYS} keys and {sum(counts)} increments are intact")
 
 
+# Each line restocks twice: with a key of its own, and with one that the channel file generates. It then repeats the
+# first key of all, and one from half of the way, so that keys are retried across every step of the upgrade.
+SHOP_CLIENT = """
+import sys
+import channel, shop_pb2, shop_pb2_grpc
+channel.RETRY_SECONDS = 300
+shop = shop_pb2_grpc.ShopStub(channel.connect(sys.argv[1]))
+def restock(sku, key=None):
+    return channel.call(shop.Restock, shop_pb2.RestockRequest(sku=sku, quantity=1), key=key).received
+for number, _ in enumerate(sys.stdin, 1):
+    numbers = [number, number, number // 2 + 1, 1]
+    received = [restock("lamp", f"key-{key}") for key in numbers]
+    print(restock("desk") if received == numbers else received, flush=True)
+"""
+
+
+class Service(Procedure):
+    """The shop of the last release, with that release's plugin and channel file."""
+
+    listing = ("state", "list", "item/", "--limit", "1"), "item/desk"
+
+    def goes_on(self):
+        self.load.goes_on()
+
+    def build(self, program):
+        folder = shutil.copytree(self.old.source / "examples/shop", self.folder / program.facts["version"])
+        programs.run(program.path, "machine", "build", "shop.cpp", "shop.proto", directory=folder)
+        return folder / "shop.so"
+
+    def start_load(self, folder):
+        shutil.copy(self.old.source / "examples/service/channel.py", folder)
+        plugin = f"--plugin=protoc-gen-grpc={shutil.which('grpc_python_plugin')}"
+        programs.run("protoc", "shop.proto", "--python_out=.", "--grpc_out=.", plugin, directory=folder)
+        (folder / "load.py").write_text(SHOP_CLIENT)
+        self.load = Load(self, [sys.executable, folder / "load.py", self.reach()[1]], "", counts_on)
+
+    def test_the_keys_of_an_old_stub_are_applied_once_across_every_step(self):
+        old_plugin, rebuilt_plugin = self.build(self.old), self.build(self.new)
+        self.cluster(machine=str(old_plugin)).start().ready()
+        self.start_load(old_plugin.parent)
+        self.goes_on()
+
+        self.forward_back_and_forward()
+        self.finalize()
+        self.ask("machine", "upgrade", rebuilt_plugin, program=self.new)
+        self.goes_on()
+        self.crash(*self.nodes())
+        self.wait_until_healthy()
+
+        count = self.load.finish()
+        for sku in ("lamp", "desk"):
+            item = self.ask("call", "Restock", json.dumps({"sku": sku}), program=self.new)
+            self.assertEqual(int(json.loads(item)["received"]), count)
+        self.check_replicas()
+        self.step(f"{2 * count} commands were applied once")
+
+
 if __name__ == "__main__":
     main()

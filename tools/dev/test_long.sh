@@ -186,6 +186,7 @@ long_upgrade() {
     check "backups, data directories and plugins of releases" system_python tests/system/test_upgrade.py Samples Plugins
     check "upgrade to another runtime: Rust" system_python tests/system/test_runtimes.py Rust
     check "upgrade from the last release: kv" system_python tests/system/test_upgrade.py Kv Addresses
+    check "upgrade from the last release: a gRPC service" system_python tests/system/test_upgrade.py Service
     for file in extensions/*/tests/system/test_*_upgrade.py; do
         [ ! -f "$file" ] || check "upgrade from the last release: ${file%%/tests/*}" system_python "$file"
     done
