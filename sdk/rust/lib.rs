@@ -46,6 +46,7 @@ mod schema;
 mod service;
 mod table;
 pub mod testing;
+mod unknown_fields;
 
 pub use key::{Key, KeyPart};
 pub use message::{command, operator_command, pipelined_command, query, streaming_query, Message, Stream};

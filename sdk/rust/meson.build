@@ -14,5 +14,6 @@ crate_files = files(
   'service.rs',
   'table.rs',
   'testing.rs',
+  'unknown_fields.rs',
 )
 install_data(crate_files, install_dir: shared_directory / 'rust', install_tag: 'devel')

@@ -3,7 +3,7 @@
 //! same in every language.
 
 use crate::ffi::{self, lockstep_index_spec, lockstep_table_spec};
-use crate::{borrow, lend, status, Key, Message, Refusal, Result, State, View, NO_BYTES};
+use crate::{borrow, lend, status, unknown_fields, Key, Message, Refusal, Result, State, View, NO_BYTES};
 use std::any::Any;
 use std::marker::PhantomData;
 use std::ptr;
@@ -91,11 +91,13 @@ impl<Row: Message> Table<Row> {
     /// Look up a row.
     #[track_caller]
     pub fn get(&self, view: &View, id: impl AsRef<[u8]>) -> Option<Row> {
+        let stored = self.stored(view, id.as_ref())?;
+        Some(self.name.load(id.as_ref(), stored))
+    }
+
+    fn stored<'call>(&self, view: &'call View, id: &[u8]) -> Option<&'call [u8]> {
         let mut row = NO_BYTES;
-        if !unsafe { (view.table_calls().get)(view.raw, &self.name.table_spec(), lend(id.as_ref()), &mut row) } {
-            return None;
-        }
-        Some(self.name.load(id.as_ref(), unsafe { borrow(row) }))
+        unsafe { (view.table_calls().get)(view.raw, &self.name.table_spec(), lend(id), &mut row).then(|| borrow(row)) }
     }
 
     /// Whether a row exists.
@@ -104,9 +106,15 @@ impl<Row: Message> Table<Row> {
     }
 
     /// Insert or replace a row, and update its indexes. Fails for an empty id, or a duplicate in a unique index.
+    ///
+    /// The stored fields that `Row` does not declare are kept. To remove them, too, delete the row first.
     pub fn put(&self, state: &State, id: impl AsRef<[u8]>, row: &Row) -> Result {
         let table = self.name.table_spec();
         let bytes = row.to_bytes();
+        let stored = self.stored(state, id.as_ref());
+        let merged = stored.and_then(|stored| unknown_fields::keep::<Row>(stored, &bytes));
+        let bytes = merged.unwrap_or(bytes);
+
         let decoded: &dyn Any = row; // as in schema.rs
         let decoded = ptr::addr_of!(decoded).cast();
 

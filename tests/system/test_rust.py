@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Cargo projects: the template of `machine new --rust`, and the crate's tables, typed handlers and test support."""
 
+import json
 import os
 import pathlib
 import shutil
@@ -91,7 +92,8 @@ class Template(CargoCase):
         self.shell("mkdir c && cd c && lockstep machine new my_shop --service --cpp && make")
         self.shell("lockstep machine test my_shop.so c/my_shop.txt --from c/my_shop.so --rounds 3")
 
-    def test_a_map_has_the_same_bytes_in_every_process(self):
+    def test_a_new_map_has_the_same_bytes_in_every_process_and_survives_a_rollback(self):
+        self.shell("make && cp my_shop.so old.so")
         self.shell(r"sed -i 's/^message \(Deposit\|AccountB\).* {/&\n  map<string, int32> labels = 9;/' my_shop.proto")
         source = (self.project / "my_shop.rs").read_text()
         source = source.replace("cents: 0 }", "..Default::default() }")
@@ -99,9 +101,19 @@ class Template(CargoCase):
         source = source.replace("    let sum =", "    account.labels = request.labels;\n    let sum =")
         (self.project / "my_shop.rs").write_text(source)
 
-        labels = ",".join(f'"{letter}":1' for letter in "abcdefgh")
-        script = f'Deposit {{"name":"ann","cents":1,"labels":{{{labels}}}}}\n'
-        self.shell("make && lockstep machine test my_shop.so - --rounds 1", input=script)
+        labels = dict.fromkeys("abcdefgh", 1)
+        deposit = json.dumps({"name": "ann", "cents": 300, "labels": labels})
+        self.shell("make && lockstep machine test my_shop.so - --rounds 1", input=f"Deposit {deposit}\n")
+
+        node = self.cluster(nodes=1, machine=str(self.project / "my_shop.so")).start().ready()
+        self.environment["LOCKSTEP_ENDPOINTS"] = node.client_endpoint
+        self.shell("lockstep call Deposit -", input=deposit)
+        self.shell("lockstep machine upgrade old.so")
+        self.shell("lockstep call Withdraw -", input='{"name":"ann","cents":300}')
+        self.shell("lockstep machine upgrade my_shop.so")
+
+        account = json.loads(self.shell("lockstep call Balance -", input='{"name":"ann"}'))
+        self.assertEqual((int(account.get("cents", 0)), account["labels"]), (0, labels))
 
     @full_length_only
     def test_a_change_of_an_imported_file_reaches_the_plugin(self):
