@@ -71,11 +71,13 @@ fn start_payout(state: &State, _timer: &[u8], withdrawal: &[u8]) -> Result {
     Ok(())
 }
 
-// If the worker could not pay, the money returns to the account.
+// If the worker could not pay, the money returns to the account. If that is full, the payout is tried again.
 fn finish_payout(state: &State, job: &Job, answer: &[u8]) -> Result {
     if answer == b"declined" {
         let WithdrawRequest { name, cents } = WithdrawRequest::from_bytes(job.request)?;
-        deposit(state, DepositRequest { name, cents })?;
+        if deposit(state, DepositRequest { name, cents }).is_err() {
+            state.job("payouts", job.request);
+        }
     }
     Ok(())
 }
