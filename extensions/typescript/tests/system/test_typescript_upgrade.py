@@ -58,21 +58,21 @@ await new Machine(new Client(process.argv[2])).worker('mail', async () => ({})).
 """
 
 
+def build_shop(program, library, project, text):
+    """Build with one release, in a project whose copy of lockstep-machine/ may be from another."""
+    shutil.copytree(library.typescript_package, project / "lockstep-machine")
+    npm_install(project)
+    (project / "shop.ts").write_text(text)
+    programs.run(program.path, "machine", "build", "shop.ts", directory=project)
+    return project / "shop.so"
+
+
 class TypeScript(Procedure):
     listing = ("state", "list", "--limit", "20"), "timers"
     FILL_ROWS = 200
 
     def goes_on(self):
         self.orders.goes_on()
-
-    def build(self, program, library, name, text):
-        """Build with one release, in a project whose copy of lockstep-machine/ may be from another."""
-        project = self.folder / name
-        shutil.copytree(library.typescript_package, project / "lockstep-machine")
-        npm_install(project)
-        (project / "shop.ts").write_text(text)
-        programs.run(program.path, "machine", "build", "shop.ts", directory=project)
-        return project / "shop.so"
 
     def start_worker(self):
         (self.folder / "node_modules").mkdir()
@@ -95,13 +95,13 @@ class TypeScript(Procedure):
             self.assertEqual(json.loads(line), row)
 
     def test_every_command_timer_answer_and_migration_counts_once(self):
-        cluster = self.cluster(machine=self.build(self.old, self.old, "old", APPLICATION)).start()
+        cluster = self.cluster(machine=build_shop(self.old, self.old, self.folder / "old", APPLICATION)).start()
         cluster.machine_may_fail = False
         names = [value_of(n) for n in range(ROWS)]
         self.fill(f"fill {json.dumps(names[n : n + self.FILL_ROWS])}" for n in range(0, ROWS, self.FILL_ROWS))
         plugins = (
-            self.build(self.new, self.old, "rebuilt", APPLICATION),
-            self.build(self.new, self.new, "migrated", MIGRATED),
+            build_shop(self.new, self.old, self.folder / "rebuilt", APPLICATION),
+            build_shop(self.new, self.new, self.folder / "migrated", MIGRATED),
         )
 
         self.ask_for_backup(self.old, self.folder / "old.backup")
@@ -134,11 +134,7 @@ class StoredTypeScript(Stored):
     has_map = True
 
     def plugin(self, program, folder):
-        shutil.copytree(program.typescript_package, folder / "lockstep-machine")
-        npm_install(folder)
-        (folder / "shop.ts").write_text(APPLICATION)
-        programs.run(program.path, "machine", "build", "shop.ts", directory=folder)
-        return folder / "shop.so"
+        return build_shop(program, program, folder, APPLICATION)
 
     def fill(self):
         self.propose(
