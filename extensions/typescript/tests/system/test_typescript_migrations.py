@@ -114,7 +114,8 @@ class TypeScript(Project, MachineCase):
         self.assertRegex(self.upgrade(file, code=5), r"row 2000 of rows cannot be migrated: .* at shop\.ts:5")
         self.assertIn("the backfill of rows has stopped", self.upgrade(file, "--force", code=6))
         self.assertIn("row 2000 of rows", self.lockstep("dead-letters"))
-        self.assertIn("row 2000 of rows", self.lockstep("query", "get 2000", code=5))
+        self.assertNotIn("row 2000", self.lockstep("query", "get 2000", code=5))
+        until(lambda: "row 2000 of rows" in self.lockstep("machine", "calls"), settings.timeout(60), "the fault")
 
         # A listing converts the rows that the backfill has not reached, and continues after the bad one.
         listed = self.lockstep("list", "rows", "--count", 2010, code=1)
