@@ -13,7 +13,7 @@ import signal
 import tarfile
 import unittest
 
-from harness import installation, node, process, programs, settings, typescript
+from harness import installation, node, process, programs, rust, settings, typescript
 from harness.case import Case, main, say
 from harness.guides import guide_blocks
 from harness.waiting import until
@@ -170,13 +170,9 @@ class Release(Case):
         for archive in (f"lockstep-state-{version}.crate", f"lockstep-{version}.tgz"):
             with tarfile.open(made / archive) as opened:
                 opened.extractall(folder)
-        programs.run(
-            "/usr/bin/cargo",
-            "check",
-            "--offline",
-            directory=folder / f"lockstep-state-{version}",
-            env={**ENVIRONMENT, "LOCKSTEP_LIBDIR": str(settings.BUILD / "sdk"), "CARGO_HOME": str(folder / "cargo")},
-        )
+        with rust.with_prost() as environment:
+            crate = folder / f"lockstep-state-{version}"
+            programs.run("cargo", "check", "--offline", "--all-features", directory=crate, env=environment)
         self.assertEqual(programs.run("diff", "--recursive", folder / "lockstep", tree / "tools/dist/chart"), "")
 
 
