@@ -97,7 +97,7 @@ class Template(CargoCase):
         self.shell(r"sed -i 's/^message \(Deposit\|AccountB\).* {/&\n  map<string, int32> labels = 9;/' my_shop.proto")
         source = (self.project / "my_shop.rs").read_text()
         source = source.replace("cents: 0 }", "..Default::default() }")
-        source = source.replace("Request { name, cents })?", "Request { name, cents, ..Default::default() })?")
+        source = source.replace("Request { name, cents }).", "Request { name, cents, ..Default::default() }).")
         source = source.replace("    let sum =", "    account.labels = request.labels;\n    let sum =")
         (self.project / "my_shop.rs").write_text(source)
 
