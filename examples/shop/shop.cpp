@@ -28,7 +28,7 @@ static int Restock(State state, const RestockRequest &request)
 
 static int PlaceOrder(State state, const PlaceOrderRequest &request)
 {
-    if (request.customer().empty() || request.quantity() == 0)
+    if (request.customer().empty() || request.customer().size() > 100 || request.quantity() == 0)
         return state.reject(LOCKSTEP_GRPC_INVALID_ARGUMENT, "the order is invalid");
     if (kOrders.contains(state, request.id()))
         return state.reject(LOCKSTEP_GRPC_ALREADY_EXISTS, "that order exists");

@@ -23,7 +23,7 @@ fn restock(state: &State, request: RestockRequest) -> Result<Item> {
 }
 
 fn place_order(state: &State, request: PlaceOrderRequest) -> Result<Order> {
-    if request.customer.is_empty() || request.quantity == 0 {
+    if request.customer.is_empty() || request.customer.len() > 100 || request.quantity == 0 {
         return Err(Refusal::new(INVALID_ARGUMENT, "the order is invalid"));
     }
     if ORDERS.contains(state, &request.id) {

@@ -34,7 +34,7 @@ func restock(tx *lockstep.Tx, request *pb.RestockRequest) (*pb.Item, error) {
 }
 
 func placeOrder(tx *lockstep.Tx, request *pb.PlaceOrderRequest) (*pb.Order, error) {
-	if request.Customer == "" || request.Quantity == 0 {
+	if request.Customer == "" || len(request.Customer) > 100 || request.Quantity == 0 {
 		return nil, status.Error(codes.InvalidArgument, "the order is invalid")
 	}
 	if orders.Has(tx, request.Id) {
