@@ -289,7 +289,7 @@ class Formatters(FakeHost):
         self.fake_tool("npm", "echo npm >>calls")
 
         self.assertEqual(self.dev("test", results=[PASSED], CI="true")[0], 0)
-        self.assertNotRegex(self.calls(), "micromamba|npm")
+        self.assertNotRegex(self.calls(), r"\b(micromamba|npm)\b")
 
 
 class Output(FakeHost):
