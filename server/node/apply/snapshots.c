@@ -31,11 +31,15 @@
 #define PACE_STEP_NS        UINT64_C(50000) /* about the time of a wake-up: shorter steps would mostly rest */
 #define PACE_REST_NS_MAX    (100 * NODE_MS) /* for the case that the disk or the host was paused meanwhile */
 
+/* The time that the thread "snapshots" sleeps, as a multiple of the time that it has worked. Work on SSTables sleeps
+ * longer, because it recurs every few seconds under load, and on all members at once. */
+enum { REST_PER_SNAPSHOT_WORK = 1, REST_PER_TABLES_WORK = 3 };
+
 /* The snapshot schedule. The apply time between two snapshots is at least WORK_PER_COST times a snapshot's
  * cost. A replay of less than 1 / WORK_PER_SHORT_REPLAY of the interval is not worth a snapshot. */
 enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
 enum { TIME_PER_IDLE_WORK = 1000 }; /* an idle machine may still apply a few ticks and KeepAlives */
-enum { TIME_PER_BUSY_WORK = 5 };    /* a state machine is busy if it works for more than 1/5 of the time */
+enum { TIME_PER_BUSY_WORK = 2 };    /* a state machine is busy if it works for more than half of the time */
 enum { DISPUTE_INTERVALS_MAX = 4 }; /* a dispute postpones snapshots for at most this many intervals (D7) */
 enum { AGE_STEPS = 24 };            /* an idle log is shortened this many times per storage.snapshot_age */
 enum { SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
@@ -298,9 +302,9 @@ uint64_t node_snapshot_worth_ns(const struct apply *apply)
  * Sleeping lets urgent work run. A low priority would not: a thread that wakes up still waits until the running
  * thread sleeps or uses up its time slice. And an unprivileged process could not raise the priority again when the
  * snapshot must hurry. */
-static uint64_t pace_rest_ns(uint64_t worked_ns)
+static uint64_t pace_rest_ns(uint64_t worked_ns, uint64_t rest_per_work)
 {
-    return worked_ns < PACE_STEP_NS ? 0 : MIN(worked_ns, PACE_REST_NS_MAX);
+    return worked_ns < PACE_STEP_NS ? 0 : MIN(rest_per_work * worked_ns, PACE_REST_NS_MAX);
 }
 
 static void taking_begin(struct apply *apply, struct node_taking *t, const struct mailbox_record *record)
@@ -336,13 +340,15 @@ static int taking_write_state(struct apply *apply, struct node_taking *t, const 
 /* Writes a record in small steps, and sleeps between them. Returns ECLOSED if the process is exiting. */
 static int taking_write(struct apply *apply, struct node_taking *t, const struct mailbox_record *record)
 {
+    const uint64_t rest_per_work = t->begin.flushes ? REST_PER_TABLES_WORK : REST_PER_SNAPSHOT_WORK;
+
     for (size_t at = 0, step; at < record->count; at += step) {
         step = MIN(record->count - at, SNAPSHOT_STEP_BYTES);
         int rc = record->type == RECORD_MEMTABLE ? storage_flush_write(apply->storage, record->bytes + at, step)
                                                  : taking_write_state(apply, t, record->bytes + at, step);
         if (rc != 0) return rc;
 
-        uint64_t rest_ns = pace_rest_ns(node_clock_ns(apply) - t->since_ns);
+        uint64_t rest_ns = pace_rest_ns(node_clock_ns(apply) - t->since_ns, rest_per_work);
         if (rest_ns == 0) continue;
         if (!apply->env.pause(apply->env.context, apply->snapshots->hurries ? 0 : rest_ns)) return LOCKSTEP_ECLOSED;
         t->since_ns = node_clock_ns(apply);
@@ -718,7 +724,7 @@ static uint64_t snapshots_scrub(struct apply *apply)
     look->offset += count;
 
     uint64_t now_ns = node_clock_ns(apply);
-    if (rc == 0 && look->offset < is.bytes) return pace_rest_ns(now_ns - began_ns);
+    if (rc == 0 && look->offset < is.bytes) return pace_rest_ns(now_ns - began_ns, REST_PER_SNAPSHOT_WORK);
 
     storage_snapshot_uncache(apply->snapshot_reader); /* free the page cache for others */
     free(look->chunk);
@@ -726,7 +732,7 @@ static uint64_t snapshots_scrub(struct apply *apply)
     return interval_ns;
 }
 
-/* Work on SSTables rests as a snapshot does. Returns the ns until its next step. */
+/* Does one step of the work on SSTables. Returns the ns until the next one. */
 static uint64_t snapshots_maintain_tables(struct apply *apply)
 {
     uint64_t began_ns = node_clock_ns(apply);
@@ -734,7 +740,7 @@ static uint64_t snapshots_maintain_tables(struct apply *apply)
     if (node_evidence_work(apply)) wait_ns = 0;
     if (wait_ns != 0 || apply->snapshots->hurries) return wait_ns;
 
-    return pace_rest_ns(node_clock_ns(apply) - began_ns);
+    return pace_rest_ns(node_clock_ns(apply) - began_ns, REST_PER_TABLES_WORK);
 }
 
 /* Thread: snapshots. This work takes long, so it has a thread of its own: loads for peers never wait for it. */

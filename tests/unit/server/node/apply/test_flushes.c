@@ -106,6 +106,24 @@ TEST(a_state_below_the_memtable_size_has_no_sstable)
     ck_assert_uint_eq(files_of(0), 0);
 }
 
+TEST(a_flush_rests_three_times_as_long_as_it_works)
+{
+    begin_on_disk(3);
+    write_some(5);
+
+    /* Every rest of the slow node has the maximum length, so its total counts the steps of the flush. */
+    const unsigned slow = (leader + 1) % 3;
+    const uint64_t rest_ns_max = 100 * CLUSTER_MS;
+    cluster_writer_works(cluster, leader, CLUSTER_MS, false);
+    cluster_writer_works(cluster, slow, SECOND, false);
+    flush_now(leader);
+    flush_now(slow);
+
+    const uint64_t steps = cluster_writer_rested_ns(cluster, slow) / rest_ns_max;
+    ck_assert_uint_gt(steps, 0);
+    ck_assert_uint_eq(cluster_writer_rested_ns(cluster, leader), 3 * steps * CLUSTER_MS);
+}
+
 TEST(compaction_bounds_the_files_and_deletes_its_inputs) /* DK4, DK8 */
 {
     begin_on_disk(1);

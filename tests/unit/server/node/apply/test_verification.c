@@ -321,6 +321,23 @@ TEST_LOOP(snapshot_does_not_rest_beside_a_busy_machine_or_while_commands_wait, 0
     ck_assert_uint_eq(cluster_writer_rested_ns(cluster, leader), 0);
 }
 
+TEST(snapshot_rests_beside_a_machine_that_works_a_third_of_the_time)
+{
+    begin_with((struct cluster_options){.nodes = 1,
+                                        .snapshot_work_ns = 2 * SECOND,
+                                        .command_ns = 10 * CLUSTER_MS,
+                                        .writer_delay_ns = SECOND / 2,
+                                        .snapshot_after_bytes = 1 << 30});
+    cluster_writer_works(cluster, leader, CLUSTER_MS, false);
+
+    for (unsigned round = 0; snapshot_of(leader) == 0; round++) {
+        ck_assert_uint_lt(round, 1000);
+        propose_many(cluster, leader, 1, 1);
+        cluster_run(cluster, 30 * CLUSTER_MS);
+    }
+    ck_assert_uint_gt(cluster_writer_rested_ns(cluster, leader), 0);
+}
+
 TEST(all_replicas_take_a_snapshot_at_the_leaders_marker)
 {
     begin_slowly();
