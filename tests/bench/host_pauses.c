@@ -5,10 +5,14 @@
 #include <pthread.h>
 #include <sched.h>
 #include <stdatomic.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
 #include <sys/param.h>
 #include <time.h>
 
 enum { SLEEP_NS = 1000000, PAUSE_NS_MIN = 4000000 };
+enum { EVICTION_SAMPLE_NS = 50000000 }; /* the kernel counts evicted pages in large batches */
 
 /* Only the thread on this CPU writes the fields. */
 struct cpu_watch {
@@ -18,6 +22,7 @@ struct cpu_watch {
 
 static struct cpu_watch cpu_watches[CPU_SETSIZE];
 static int cpu_watch_count;
+static _Atomic uint64_t eviction_count, eviction_backlog_end_ns;
 
 static uint64_t host_pauses_now_ns(void)
 {
@@ -51,10 +56,52 @@ static void *cpu_watch_run(void *context)
     return NULL;
 }
 
+/* The number of pages that the kernel has reclaimed from the page cache since it started. */
+static uint64_t evicted_pages(void)
+{
+    static const char name[] = "pgsteal_file ";
+    FILE *file = fopen("/proc/vmstat", "re");
+    if (file == NULL) return 0;
+
+    char line[128];
+    uint64_t pages = 0;
+    while (fgets(line, sizeof line, file) != NULL)
+        if (strncmp(line, name, strlen(name)) == 0) pages = strtoull(line + strlen(name), NULL, 10);
+
+    (void)fclose(file);
+    return pages;
+}
+
+static void *eviction_watch_run(void *context)
+{
+    (void)context;
+    uint64_t pages_before = evicted_pages();
+    uint64_t quiet_ns = host_pauses_now_ns(); /* the last sample without an eviction */
+
+    for (;;) {
+        (void)nanosleep(&(struct timespec){.tv_nsec = EVICTION_SAMPLE_NS}, NULL);
+
+        const uint64_t pages = evicted_pages();
+        const uint64_t now_ns = host_pauses_now_ns();
+        if (pages == pages_before) {
+            quiet_ns = now_ns;
+            continue;
+        }
+
+        if (eviction_backlog_end_ns < quiet_ns) eviction_count++;
+        eviction_backlog_end_ns = MAX(eviction_backlog_end_ns, now_ns + (now_ns - quiet_ns));
+        pages_before = pages;
+    }
+    return NULL;
+}
+
 bool host_pauses_watch(void)
 {
     cpu_set_t cpus;
     if (sched_getaffinity(0, sizeof cpus, &cpus) != 0) return false;
+
+    pthread_t thread;
+    if (pthread_create(&thread, NULL, eviction_watch_run, NULL) != 0) return false;
 
     for (unsigned cpu = 0; cpu < CPU_SETSIZE; cpu++) {
         if (!CPU_ISSET(cpu, &cpus)) continue;
@@ -62,8 +109,6 @@ bool host_pauses_watch(void)
         struct cpu_watch *watch = &cpu_watches[cpu_watch_count++];
         watch->cpu = cpu;
         watch->woke_ns = host_pauses_now_ns();
-
-        pthread_t thread;
         if (pthread_create(&thread, NULL, cpu_watch_run, watch) != 0) return false;
     }
     return true;
@@ -76,12 +121,12 @@ bool host_pauses_affect(uint64_t began_ns)
         const bool is_paused = cpu_watches[i].woke_ns + PAUSE_NS_MIN <= host_pauses_now_ns();
         if (is_paused || began_ns < cpu_watches[i].backlog_end_ns) return true;
     }
-    return false;
+    return began_ns < eviction_backlog_end_ns;
 }
 
 struct host_pauses host_pauses_so_far(void)
 {
-    struct host_pauses pauses = {0};
+    struct host_pauses pauses = {.evictions = eviction_count};
     for (int i = 0; i < cpu_watch_count; i++) {
         pauses.count += cpu_watches[i].pause_count;
         pauses.longest_ns = MAX(pauses.longest_ns, cpu_watches[i].longest_ns);

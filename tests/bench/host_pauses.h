@@ -3,7 +3,8 @@
  * of its host from those of a server. A hypervisor, a CPU quota and long work in the kernel all cause such moments.
  *
  * One thread on each CPU wakes every millisecond, with real-time priority. Without the permission for that priority,
- * a busy CPU also counts as paused. Thread: any. */
+ * a busy CPU also counts as paused. The time in which the kernel evicts pages from the page cache counts too, because
+ * the server must then read them from the disk again. Thread: any. */
 #ifndef LOCKSTEP_TESTS_BENCH_HOST_PAUSES_H
 #define LOCKSTEP_TESTS_BENCH_HOST_PAUSES_H
 
@@ -13,6 +14,7 @@
 struct host_pauses {
     uint64_t count; /* a pause of several CPUs counts once for each */
     uint64_t longest_ns;
+    uint64_t evictions; /* periods of them, which the other fields leave out */
 };
 
 /* Start the threads, which run until the process exits. Returns false if that fails. */

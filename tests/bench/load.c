@@ -622,6 +622,7 @@ static void figures_print(void)
         {"last_failure_ns", last_failure_ns},
         {"host_pauses", pauses.count},
         {"host_pause_max_ns", pauses.longest_ns},
+        {"host_evictions", pauses.evictions},
         {"undisturbed", histogram_up_to(&undisturbed_latency, HISTOGRAM_NS_MAX) * batch},
         {"undisturbed_p99_ns", histogram_quantile(&undisturbed_latency, 99, 100)},
         {"undisturbed_p999_ns", histogram_quantile(&undisturbed_latency, 999, 1000)},
