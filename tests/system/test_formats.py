@@ -240,10 +240,10 @@ class StoredKv(Stored):
 
 class Recent(StoredKv):
     def test_kv_opens(self):
-        self.check_formats(RECENT_LEVELS)
+        self.check_formats(RECENT_LEVELS if settings.FULL else programs.previous_levels())
 
     def test_a_running_cluster_of_the_previous_level_is_upgraded(self):
-        self.new_cluster(RECENT_LEVELS[-1], nodes=3)
+        self.new_cluster(programs.previous_levels()[-1], nodes=3)
         self.store()
         for node in self.nodes.nodes:
             self.assertEqual(node.terminate(), 0, node.tail())

@@ -238,11 +238,16 @@ def next_level_packages(*what):
     return source / "build/package"
 
 
+def previous_levels():
+    """The two levels before today's, which CI checks."""
+    return [level for level in RECENT_LEVELS if level < TODAY.facts["format_level"]][-2:]
+
+
 def last_release():
     return of_commit(releases()[-1]["commit"])
 
 
 if __name__ == "__main__":
     print(next_level())
-    for level in RECENT_LEVELS:
+    for level in previous_levels():
         print(quick_build(level))
