@@ -669,7 +669,7 @@ static const struct cli_flag follow_flags[] = {
         {"base-after", "SIZE",
          "also take a base backup after this much log, or four times the base size if that is more; default: 1GiB"},
     [FOLLOW_KEEP] = {"keep", "TIME",
-                     "retention period: how far back you can restore; default: the last one of DIR, or 7d"},
+                     "retention period: how far back you can restore; default: the last one of DIR, but at least 7d"},
     {NULL, NULL, NULL},
 };
 
@@ -684,7 +684,7 @@ const struct command command_backup_follow = {
                "The backup resumes after a failover or a restart. If the members have already compacted the next "
                "entries, it reports the gap and takes a new base backup. Only files that end in .new ever change, "
                "and no two hosts use a name for different contents, so you can copy DIR with any tool.\n"
-               "DIR remembers --keep, so only that flag shortens the retention period.\n"
+               "DIR remembers a --keep beyond 7d, so only that flag shortens the retention period.\n"
                "With shards, DIR holds all shards, and each round adds a consistent restore point without blocking "
                "clients.\n"
                "On SIGTERM or Ctrl-C, the command copies the log one last time and exits.\n"

@@ -88,7 +88,7 @@ uint64_t retention_read(const struct disk *disk, const char *directory, uint64_t
     if (rc == LOCKSTEP_ENOTFOUND) return RETENTION_DEFAULT_NS;
     if (rc != 0) return RETENTION_UNKNOWN;
 
-    if (records.longest_s != 0) return records.longest_s * ARCHIVE_NS_PER_S;
+    if (records.longest_s != 0) return MAX(records.longest_s * ARCHIVE_NS_PER_S, RETENTION_DEFAULT_NS);
     return retention_fits_default(disk, directory, wall_ns) ? RETENTION_DEFAULT_NS : RETENTION_UNKNOWN;
 }
 

@@ -15,8 +15,8 @@
 #define RETENTION_DEFAULT_NS (7 * RETENTION_DAY_NS)
 #define RETENTION_UNKNOWN    UINT64_MAX /* as a period, it lets nothing expire */
 
-/* Return the period with which the directory was last written. Without a record, that is the default, unless the
- * directory has more history at the time wall_ns than the default explains, or cannot be read: then it is unknown. */
+/* Return the period for a start that names none: the recorded one, but at least the default. Without a record, it is
+ * unknown if the directory has more history at the time wall_ns than the default explains, or cannot be read. */
 uint64_t retention_read(const struct disk *disk, const char *directory, uint64_t wall_ns);
 
 /* Replace the recorded period durably. It is rounded up to seconds. The caller holds the directory's lock.

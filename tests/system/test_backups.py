@@ -475,8 +475,10 @@ class Continuous(BackupCase):
         self.lockstep("backup", "follow", self.folder, "--from", stranger.client_endpoint, "--keep", "1s", code=5)
         self.assertEqual(period_of_run(), "90d")
 
-        self.follow([node.client_endpoint], "--keep", "2d")
+        follower = self.follow([node.client_endpoint], "--keep", "2d")
         self.wait(lambda: [path.name for path in self.folder.glob("keep-*")] == ["keep-172800"], "the shorter period")
+        process.end(follower)
+        self.assertEqual(period_of_run(), "7d")
 
     def test_a_base_comes_from_a_member_that_joined_later_and_a_new_host_adds_to_the_bucket(self):
         cluster = self.cluster(nodes=1).start()

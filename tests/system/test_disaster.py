@@ -606,12 +606,12 @@ class OffsiteExpiry(Case):
         self.host.write(f"/bin/{name}", f"#!/bin/sh\n{script}\n")
         self.host.path(f"/bin/{name}").chmod(0o755)
 
-    def expire(self, local, old, code=0):
+    def expire(self, local, old, code=0, days=31):
         """Copy the `local` files to a bucket with these `old` ones. Returns the other files that it has afterwards."""
         for name in local:
             self.host.write(f"/var/lib/lockstep-backup/{name}", "x")
 
-        then = time.time() - 31 * DAY_SECONDS
+        then = time.time() - days * DAY_SECONDS
         for name in old:
             self.host.write(f"/var/lib/bucket/demo/{name}", "x")
             os.utime(self.bucket / name, (then, then))
@@ -653,6 +653,14 @@ class OffsiteExpiry(Case):
             self.host.path("/var/lib/lockstep-offsite/expired").unlink(missing_ok=True)
 
             self.assertEqual(self.expire(self.LOCAL, old), left | {f"offsite-keep-{setting or '90d'}"})
+
+    def test_a_short_period_ends_with_its_setting(self):
+        old = {f"{self.ID}/base-9-2"}
+        for setting, left in (("2d", set()), ("", old)):
+            self.host.write("/etc/lockstep/offsite.env", f"OFFSITE_REMOTE=offsite:demo\nOFFSITE_KEEP={setting}\n")
+            self.host.path("/var/lib/lockstep-offsite/expired").unlink(missing_ok=True)
+
+            self.assertEqual(self.expire(self.LOCAL, old, days=10), left | {"offsite-keep-2d"})
 
     def upload_encrypted(self, content):
         """Copy a backup of one base. Returns the base's file in the bucket."""

@@ -9,7 +9,7 @@
 #
 #   OFFSITE_REMOTE   an rclone remote with a path that belongs to this cluster alone, such as offsite:demo
 #   OFFSITE_KEEP     the minimum number of days for which a file stays in the bucket. The bucket remembers it, so the
-#                    default is the last value that any host has set, or else 30d.
+#                    default is the last value that any host has set, but at least 30d.
 #
 # The script can be killed at any time. It overwrites only incomplete uploads, and never deletes an object that BACKUP
 # still has. A file expires only if BACKUP has a later base with the same cluster id.
@@ -116,13 +116,12 @@ bucket_complete() {
     [ ! -s "$state/incomplete" ] || rclone copy --size-only --files-from-raw "$state/incomplete" "$backup" "$remote"
 }
 
-# Sets `keep` from OFFSITE_KEEP, and records it in the name of an object; or else sets it from that name. A forgotten
-# setting, for example on a new host, therefore does not shorten the period.
+# Sets `keep` from OFFSITE_KEEP, and records it in the name of an object; or else sets it from that name, but to at
+# least the default. A forgotten setting, for example on a new host, therefore does not shorten the period.
 bucket_agree_on_keep() {
     sed -n -E 's/^[0-9]+\toffsite-keep-([1-9][0-9]*d)$/\1/p' "$state/remote.sizes" >"$state/periods"
     if [ -z "$keep" ]; then
-        keep=$(sort -n "$state/periods" | tail -n 1)
-        keep=${keep:-30d}
+        keep=$(echo 30d | sort -n - "$state/periods" | tail -n 1)
         return 0
     fi
 

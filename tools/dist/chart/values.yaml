@@ -59,7 +59,7 @@ access:
 
 backup:
   enabled: false
-  keep: "" # such as 30d; by default the period that the backup's volume remembers, or else 7d
+  keep: "" # such as 30d; by default the period that the backup's volume remembers, but at least 7d
   size: 50Gi
   className: "" # choose a class that does not fail together with the nodes' volumes
   labels: {} # of the backup's volume claim
@@ -67,7 +67,7 @@ backup:
   offsite: # docs/disaster-recovery.md
     remote: "" # an rclone remote and a path, such as offsite:demo; by default, nothing is copied
     secret: rclone # the Secret that has rclone.conf
-    keep: "" # such as 90d; by default the period that the bucket remembers, or else 30d
+    keep: "" # such as 90d; by default the period that the bucket remembers, but at least 30d
 
 restore:
   enabled: false # stop all pods, and restore the backup into a new volume for each shard's first node

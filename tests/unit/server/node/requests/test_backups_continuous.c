@@ -79,8 +79,11 @@ TEST(the_directory_remembers_its_retention_period_and_the_longest_of_several_cou
     d->close(copied);
     ck_assert_uint_eq(retention_read(d, "b", 0), 90 * RETENTION_DAY_NS);
 
-    expect_ok(retention_store(d, "b", SECOND + 1, why, sizeof why));
-    ck_assert_uint_eq(retention_read(d, "b", 0), 2 * SECOND);
+    expect_ok(retention_store(d, "b", 8 * RETENTION_DAY_NS + 1, why, sizeof why));
+    ck_assert_uint_eq(retention_read(d, "b", 0), 8 * RETENTION_DAY_NS + SECOND);
+
+    expect_ok(retention_store(d, "b", SECOND, why, sizeof why));
+    ck_assert_uint_eq(retention_read(d, "b", 0), RETENTION_DEFAULT_NS);
     expect_ok(plan_for("b", the_end));
 }
 
