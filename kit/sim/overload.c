@@ -27,6 +27,8 @@ struct overload_call {
     struct pacer_group *flow;
     uint64_t began_ns, reject_ns, deadline_ns;
     uint64_t command_hash;
+    uint64_t answer_ns; /* when the answer reaches the API server */
+    STAILQ_ENTRY(overload_call) answer_link;
     uint8_t client, node;
     bool is_open;
 };
@@ -44,6 +46,7 @@ struct overload {
     struct overload_call calls[OVERLOAD_CALLS_MAX];
     uint32_t oldest, count; /* no call before `oldest` is open */
     uint64_t due_ns[OVERLOAD_CLIENTS];
+    STAILQ_HEAD(, overload_call) answers; /* the calls that wait for their answer_ns, the earliest first */
 
     /* Since overload_offer() began. */
     uint64_t offered_since_ns;
@@ -115,19 +118,38 @@ static void overload_ask(struct overload *overload, struct overload_call *call)
         pacer_wait(call->flow, &call->waiter, false);
 }
 
+static void overload_finish(struct overload *overload, struct overload_call *call, bool is_answered)
+{
+    pacer_finish(&overload->ports[call->node].pacer, call->flow, 0, is_answered, overload->world->now_ns);
+    overload_end_call(overload, call, is_answered);
+}
+
+/* A simulated state machine answers first, and spends the command's time afterwards. The answer is held back for that
+ * time, or the pacer would take every command of a light load for a cheap one. */
 static void overload_answered(struct world *world, uint64_t tag, const struct reply *outcome)
 {
     struct overload *overload = world->overload;
     struct overload_call *call = &overload->calls[tag & ~SIM_OVERLOAD];
 
-    if (outcome->error == 0)
-        checks_told(world, outcome->position, outcome->index, call->command_hash, outcome->code, outcome->body,
-                    outcome->body_bytes);
-    else if (outcome->error != LOCKSTEP_EUNKNOWN)
-        checks_attempt(world, call->command_hash, -1);
+    if (outcome->error != 0) {
+        if (outcome->error != LOCKSTEP_EUNKNOWN) checks_attempt(world, call->command_hash, -1);
+        overload_finish(overload, call, false);
+        return;
+    }
 
-    pacer_finish(&overload->ports[call->node].pacer, call->flow, 0, outcome->error == 0, world->now_ns);
-    overload_end_call(overload, call, outcome->error == 0);
+    checks_told(world, outcome->position, outcome->index, call->command_hash, outcome->code, outcome->body,
+                outcome->body_bytes);
+    call->answer_ns = world->now_ns + world->plan.overload.command_ns;
+    STAILQ_INSERT_TAIL(&overload->answers, call, answer_link);
+}
+
+static void overload_deliver_answers(struct overload *overload)
+{
+    struct overload_call *call;
+    while ((call = STAILQ_FIRST(&overload->answers)) != NULL && call->answer_ns <= overload->world->now_ns) {
+        STAILQ_REMOVE_HEAD(&overload->answers, answer_link);
+        if (call->is_open) overload_finish(overload, call, true); /* otherwise its node has died */
+    }
 }
 
 static bool overload_port_is_open(const struct overload *overload, unsigned node)
@@ -223,6 +245,7 @@ static void overload_offer(struct overload *overload, uint64_t percent, uint64_t
         for (unsigned i = 0; i < world->plan.nodes; i++)
             has_lost_port |= world->members[i].host.node != NULL && !overload_port_is_open(overload, i);
         if (step % 50 == 0 || has_lost_port) overload_expire(overload);
+        overload_deliver_answers(overload);
 
         for (unsigned i = 0; i < world->plan.nodes; i++) overload_serve_port(overload, &world->members[i]);
         for (unsigned c = 0; c < OVERLOAD_CLIENTS; c++)
@@ -286,6 +309,7 @@ void overload_run(struct world *world)
     lk_assert(overload != NULL);
 
     overload->world = world;
+    STAILQ_INIT(&overload->answers);
     overload->due_ns[OVERLOAD_POLITE] = world->now_ns;
     world->overload = overload;
     world->overload_answered = overload_answered;
