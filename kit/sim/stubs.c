@@ -70,6 +70,11 @@ static void stub_send(struct world *world, struct member *m, uint64_t number)
     sim_host_wake(&m->host, NODE_LOOP);
 }
 
+bool stubs_sent(struct lockstep_payload payload)
+{
+    return payload.count == sizeof STUB_PATH && memcmp(payload.bytes, STUB_PATH, sizeof STUB_PATH) == 0;
+}
+
 static void stubs_change_retention(struct world *world, struct member *m)
 {
     struct stubs *stubs = &world->stubs;

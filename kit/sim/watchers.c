@@ -82,6 +82,15 @@ static void watcher_check_command(struct world *world, const struct history_item
     const struct command_record *record = &item->record;
     log_position position = record->head.position;
     bool is_applied = record->error == 0 && (command_is_for_machine(record->kind) || command_is_tick(record->kind));
+
+    /* The runner itself rejects a call of the stubs, which no state machine sees. */
+    if (is_applied && record->kind == COMMAND_CALL && stubs_sent(item->name)) {
+        if (record->code != LOCKSTEP_GRPC_UNIMPLEMENTED)
+            world_violated(world, "A21: a watcher is told the wrong code %d of position %" PRIu64, record->code,
+                           position);
+        is_applied = false;
+    }
+
     if (is_applied != (checks_events_of(world, position) != NULL) ||
         (machine_changes_skip_position(world, position) && record->error != LOCKSTEP_ESKIPPED))
         world_violated(world, "A21: a watcher is told the wrong outcome %d of position %" PRIu64, record->error,

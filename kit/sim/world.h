@@ -710,6 +710,7 @@ void leases_said(struct world *world, unsigned from, const struct raft_message *
 #define SIM_STUB (UINT64_C(1) << 60) /* this bit of a command's tag: a stub asked */
 void stubs_open(struct world *world);
 void stubs_work(struct world *world);
+bool stubs_sent(struct lockstep_payload payload); /* whether a call with this payload is one of theirs */
 void stubs_answered(struct world *world, uint64_t tag, const struct reply *answer);
 void stubs_new_incarnation(struct world *world);
 
