@@ -165,10 +165,11 @@ static enum truncation_result truncation_cut_one_file(struct world *world, struc
     corruption->whole = sim_disk_copy(m->host.disk);
     sim_disk_truncate(m->host.disk, file.path, corruption->offset);
 
-    const bool has_first_copy = is_record && corruption->offset >= file.bytes / 2;
+    const bool has_first_copy = corruption->offset >= file.bytes / 2;
+    if (strcmp(name, "addresses") == 0 && !has_first_copy) m->place.has_served = false; /* it must be dialled (A42) */
     if (is_journal || is_record)
-        return truncation_try_start(m, directory, is_journal, !has_first_copy) ? TRUNCATION_ACCEPTED
-                                                                               : TRUNCATION_UNDONE;
+        return truncation_try_start(m, directory, is_journal, is_journal || !has_first_copy) ? TRUNCATION_ACCEPTED
+                                                                                             : TRUNCATION_UNDONE;
     return corruption->where == CORRUPTION_SMALL_FILE ? TRUNCATION_ACCEPTED : TRUNCATION_NEEDS_REPAIR;
 }
 
