@@ -323,15 +323,16 @@ TEST_LOOP(snapshot_does_not_rest_beside_a_busy_machine_or_while_commands_wait, 0
 
 TEST(snapshot_rests_beside_a_machine_that_works_a_third_of_the_time)
 {
+    /* The load must last long enough to outweigh the idle seconds of the bootstrap. */
     begin_with((struct cluster_options){.nodes = 1,
-                                        .snapshot_work_ns = 2 * SECOND,
+                                        .snapshot_work_ns = 10 * SECOND,
                                         .command_ns = 10 * CLUSTER_MS,
                                         .writer_delay_ns = SECOND / 2,
                                         .snapshot_after_bytes = 1 << 30});
     cluster_writer_works(cluster, leader, CLUSTER_MS, false);
 
     for (unsigned round = 0; snapshot_of(leader) == 0; round++) {
-        ck_assert_uint_lt(round, 1000);
+        ck_assert_uint_lt(round, 2000);
         propose_many(cluster, leader, 1, 1);
         cluster_run(cluster, 30 * CLUSTER_MS);
     }

@@ -92,8 +92,10 @@ TEST(follower_that_has_missed_the_upgrade_cannot_bring_an_evicted_key_back) /* E
     for (unsigned number = 1; number <= 4; number++)
         ck_assert_int_eq(outcome_of(propose_key(leader, number, wall_ms() + number)).state, PROPOSAL_APPLIED);
 
-    const uint32_t stale = cluster_propose_again(cluster, first, follower, true);
+    /* The follower forwards the copy before it has read what it has missed. */
     cluster_pause(cluster, follower, false);
+    const uint32_t stale = cluster_propose_again(cluster, first, follower, true);
+    ck_assert_int_eq(cluster_proposal(cluster, stale)->state, PROPOSAL_WAITING);
     ck_assert_int_eq(outcome_of(stale).error, LOCKSTEP_EUNAVAILABLE);
 
     cluster_run(cluster, SECOND);
