@@ -539,7 +539,8 @@ class Offsite(SitesCase):
         return {(found["kind"], found["metadata"]["name"]): found for found in yaml.safe_load_all(out) if found}
 
     def start_container(self, pod, container, volumes):
-        """Run a container's command on backup1. volumes: a directory for each of the pod's volumes."""
+        """Run a container's command on backup1. volumes: a directory for each of the pod's own volumes."""
+        volumes = {**volumes, "lockstep-tmp": self.directory}
         self.assertLessEqual(set(volumes), {volume["name"] for volume in pod["volumes"]})
         directories = {mount["mountPath"]: volumes[mount["name"]] for mount in container["volumeMounts"]}
 
