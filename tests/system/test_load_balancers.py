@@ -24,7 +24,8 @@ GUIDE = (settings.SOURCE / "docs/load-balancers.md").read_text()
 NAME = "db.example.org"
 SECONDS = settings.timeout(60)
 CALLS = 12  # enough for a balancer to try every node several times
-NGINX = """daemon off; master_process off; pid nginx.pid; events {}
+# In a user namespace, root is the only user that nginx can give its directories to.
+NGINX = """daemon off; master_process off; user root; pid nginx.pid; events {}
 http {
     access_log off;
     client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
