@@ -31,6 +31,7 @@ class Move(Case):
     def back_up_arm64_cluster(self):
         backup = pathlib.Path(self.directory, "move.backup")
         old = self.cluster_of(ARM64_BUILD, nodes=1)
+        old.nodes[0].environment["LOCKSTEP_ALLOW_USERS"] = "*"  # qemu does not pass sock_diag on to the kernel
         node = old.start().ready()
         node.write(b"put greeting hello")
 
