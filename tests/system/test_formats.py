@@ -48,8 +48,8 @@ class Stored(Case):
     def ask(self, *words, **options):
         return self.lockstep(*words, "--to", ",".join(self.nodes.endpoints()), "--timeout", f"{SECONDS}s", **options)
 
-    def propose(self, lines):
-        self.ask("propose", "-", stdin="".join(f"{line}\n" for line in lines).encode())
+    def propose(self, lines, *flags):
+        self.ask("propose", "-", *flags, stdin="".join(f"{line}\n" for line in lines).encode())
 
     def configure(self, machine, storage=""):
         self.nodes.machine, self.nodes.storage = machine, storage

@@ -130,7 +130,7 @@ class Procedure(FromRelease):
     def fill(self, commands):
         self.clusters[0].ready()
         self.ask("state", "quota", f"{(64 << 20) + 200 * KEYS}B")
-        code, _, errors = self.run_long(self.old, "propose", "-", stdin="\n".join(commands).encode())
+        code, _, errors = self.run_long(self.old, "propose", "-", "--lines", stdin="\n".join(commands).encode())
         self.assertEqual(code, 0, errors)
 
     def wait_until_healthy(self):

@@ -40,8 +40,9 @@ FORMAT_COMMITS = {
     200: "5adaa556d167fbbb9aef7a2f6e9ac349669cdc4f",
     400: "a75845cff4122c45e8ec2cdfef9f59c481d80aa8",
     500: "36bfbc72c4cff084006246f26bd7c89835c3b28d",
+    600: "0491f5848e8a73c3c3a06ad7024f419351c81254",
 }
-RECENT_LEVELS = (400, 500)  # these open without a migration
+RECENT_LEVELS = (400, 500, 600)  # these open without a migration
 
 MIXES = {"LOCKSTEP_MIX_BUILDS": "1"}  # for a node: today's build may be a development build
 

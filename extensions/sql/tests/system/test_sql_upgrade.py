@@ -65,7 +65,7 @@ class Sql(Procedure):
 
     def upgrade_under_load(self, *plugins):
         self.ask_for_backup(self.old, self.folder / "old.backup")
-        self.orders = Load(self, [self.old.path, "propose", "-", *self.reach()], PLACE_ORDER, ids_count_on)
+        self.orders = Load(self, [self.old.path, "propose", "-", "--lines", *self.reach()], PLACE_ORDER, ids_count_on)
 
         self.forward_back_and_forward()
         self.finalize()
@@ -100,6 +100,10 @@ class StoredSql(Stored):
 
     def plugin(self, program, folder):
         return program.build / "sql.so"
+
+    def propose(self, lines):
+        """Since 0.6, all input is one request by default."""
+        super().propose(lines, *(["--lines"] if self.format >= 600 else []))
 
     def fill(self):
         self.propose([SCHEMA, *(f"INSERT INTO customers VALUES({n}, '{value_of(n) * 20}')" for n in range(200))])
