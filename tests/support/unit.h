@@ -87,4 +87,10 @@ int unit_next_descriptor(void);
 void unit_folder_empty(const char *folder);
 void unit_folder_remove(const char *folder);
 
+/* For a text in a struct that a function returns. Within ck_assert_str_eq(), that struct would end before its use. */
+static inline void unit_assert_text(const char *found, const char *wanted)
+{
+    ck_assert_str_eq(found, wanted);
+}
+
 #endif

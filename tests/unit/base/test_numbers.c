@@ -150,11 +150,11 @@ TEST(sizes_and_durations_are_read_as_written)
         ck_assert(text_parse_bytes(text_write_bytes(value).text, &value)); /* round trip */
         ck_assert_uint_eq(value, sizes[i].value);
     }
-    ck_assert_str_eq(text_write_bytes(64 << 20).text, "64MiB");
-    ck_assert_str_eq(text_write_bytes((64 << 20) + 1).text, "67108865B");
-    ck_assert_str_eq(text_write_bytes(0).text, "0B");
-    ck_assert_str_eq(text_write_duration(900000000000).text, "15m");
-    ck_assert_str_eq(text_write_duration(1500000000).text, "1500ms");
+    unit_assert_text(text_write_bytes(64 << 20).text, "64MiB");
+    unit_assert_text(text_write_bytes((64 << 20) + 1).text, "67108865B");
+    unit_assert_text(text_write_bytes(0).text, "0B");
+    unit_assert_text(text_write_duration(900000000000).text, "15m");
+    unit_assert_text(text_write_duration(1500000000).text, "1500ms");
     for (size_t i = 0; i < sizeof durations / sizeof durations[0]; i++) {
         ck_assert(text_parse_duration(durations[i].text, &value));
         ck_assert_uint_eq(value, durations[i].value);

@@ -44,10 +44,10 @@ TEST(a_text_is_truncated_between_characters)
 
 TEST(a_word_is_quoted_only_if_a_shell_would_change_it)
 {
-    ck_assert_str_eq(text_shell_word("/var/lib/n-1.toml").text, "/var/lib/n-1.toml");
-    ck_assert_str_eq(text_shell_word("").text, "''");
-    ck_assert_str_eq(text_shell_word("~/$a b").text, "'~/$a b'");
-    ck_assert_str_eq(text_shell_word("Bob's").text, "'Bob'\\''s'");
+    unit_assert_text(text_shell_word("/var/lib/n-1.toml").text, "/var/lib/n-1.toml");
+    unit_assert_text(text_shell_word("").text, "''");
+    unit_assert_text(text_shell_word("~/$a b").text, "'~/$a b'");
+    unit_assert_text(text_shell_word("Bob's").text, "'Bob'\\''s'");
 }
 
 /* --- the reader --- */

@@ -93,7 +93,7 @@ TEST_LOOP(a_certificate_has_one_holder_or_none, 0, sizeof holders / sizeof *hold
     if (x509_identify(x509, &map, &found, why) != 0)
         ck_assert_msg(strstr(why, holders[_i][1]) != NULL && strstr(holders[_i][1], "cluster") == NULL, "%s", why);
     else
-        ck_assert_str_eq(found.holder.kind == HOLDER_NOBODY ? "nobody" : certificate_title(&found).text,
+        unit_assert_text(found.holder.kind == HOLDER_NOBODY ? "nobody" : certificate_title(&found).text,
                          holders[_i][1]);
 }
 

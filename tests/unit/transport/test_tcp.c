@@ -63,7 +63,7 @@ TEST(both_ends_connect_and_know_each_others_member_id)
     ends_connect(&ends);
     ck_assert_uint_eq(end_status(&ends.end[0], 1).member_id, end_member(1));
     ck_assert_uint_eq(end_status(&ends.end[1], 0).member_id, end_member(0));
-    ck_assert_str_eq(end_status(&ends.end[0], 1).reason, "");
+    unit_assert_text(end_status(&ends.end[0], 1).reason, "");
     ck_assert_uint_gt(ends.end[0].wakes, 0);
     ck_assert_uint_eq(ends.end[0].connections[1], 2); /* one in each direction */
 }
