@@ -15,7 +15,7 @@ const program = ts.createProgram(files, {
   allowJs: true,
   checkJs: true,
   allowImportingTsExtensions: true,
-  target: ts.ScriptTarget.ES2023,
+  target: ts.ScriptTarget.ES2025,
   module: ts.ModuleKind.NodeNext,
   moduleDetection: ts.ModuleDetectionKind.Force,
   typeRoots: [`${modules}/@types`],

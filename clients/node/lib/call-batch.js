@@ -231,4 +231,4 @@ class CallBatcher {
   }
 }
 
-module.exports = { CallBatcher };
+exports.CallBatcher = CallBatcher;

@@ -389,7 +389,7 @@ class Client {
 
   /**
    * Call Read or Show at the requested consistency level.
-   * @param {keyof QUERY_KINDS} method
+   * @param {keyof typeof QUERY_KINDS} method
    * @param {Uint8Array} bytes
    * @param {api.QueryOptions} options
    */
@@ -490,4 +490,7 @@ class Client {
   }
 }
 
-module.exports = { Client, clusters, name, split };
+exports.Client = Client;
+exports.clusters = clusters;
+exports.name = name;
+exports.split = split;

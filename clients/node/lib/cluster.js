@@ -613,4 +613,11 @@ class Cluster {
   }
 }
 
-module.exports = { ATTEMPT_MS, Cluster, ELSEWHERE, Request, Stale, attempt, hadNoEffect, judge };
+exports.ATTEMPT_MS = ATTEMPT_MS;
+exports.Cluster = Cluster;
+exports.ELSEWHERE = ELSEWHERE;
+exports.Request = Request;
+exports.Stale = Stale;
+exports.attempt = attempt;
+exports.hadNoEffect = hadNoEffect;
+exports.judge = judge;

@@ -333,4 +333,6 @@ class Connection {
   }
 }
 
-module.exports = { Connection, Status, fullPath };
+exports.Connection = Connection;
+exports.Status = Status;
+exports.fullPath = fullPath;

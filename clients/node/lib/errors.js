@@ -62,18 +62,16 @@ const Code = Object.freeze({
   NO_METHOD: 1017,
 });
 
-module.exports = {
-  BulkError,
-  Code,
-  Denied,
-  Gap,
-  HandshakeFailed,
-  LockstepError,
-  NotApplied,
-  OutcomeUnknown,
-  Refused,
-  Invalid,
-  ReplyGone,
-  Skipped,
-  Unavailable,
-};
+exports.BulkError = BulkError;
+exports.Code = Code;
+exports.Denied = Denied;
+exports.Gap = Gap;
+exports.HandshakeFailed = HandshakeFailed;
+exports.LockstepError = LockstepError;
+exports.NotApplied = NotApplied;
+exports.OutcomeUnknown = OutcomeUnknown;
+exports.Refused = Refused;
+exports.Invalid = Invalid;
+exports.ReplyGone = ReplyGone;
+exports.Skipped = Skipped;
+exports.Unavailable = Unavailable;

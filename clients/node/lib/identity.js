@@ -27,25 +27,6 @@ function describe(/** @type {Buffer} */ bytes) {
   return `${name}, valid ${date(validFrom)} to ${date(validTo)}`;
 }
 
-/**
- * Every CA of the file is trusted, also an intermediate CA. OpenSSL does so for a certificate that is followed by the
- * trust setting "serverAuth"; the option allowPartialTrustChain would need Node.js 20.18.
- * @param {Buffer} file
- */
-function anchors(file) {
-  const trust = Buffer.from('300c300a06082b06010505070301', 'hex');
-  return file
-    .toString()
-    .match(/-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/g)
-    ?.map((pem) => {
-      const lines =
-        Buffer.concat([new X509Certificate(pem).raw, trust])
-          .toString('base64')
-          .match(/.{1,64}/g) ?? [];
-      return ['-----BEGIN TRUSTED CERTIFICATE-----', ...lines, '-----END TRUSTED CERTIFICATE-----'].join('\n');
-    });
-}
-
 /** The files of a client. A path that is not given comes from the environment. Without any file: plain text. */
 class Identity {
   /** @param {import('./api').ClientOptions} options */
@@ -64,7 +45,8 @@ class Identity {
     try {
       this.read();
     } catch (error) {
-      throw new Error(`TLS: ${ca}, ${certificate} and ${key} cannot be used: ${/** @type {Error} */ (error).message}`);
+      const { message } = /** @type {Error} */ (error);
+      throw new Error(`TLS: ${ca}, ${certificate} and ${key} cannot be used: ${message}`, { cause: error });
     }
   }
 
@@ -74,7 +56,9 @@ class Identity {
     if (!ca || isDeepStrictEqual({ ca, cert, key }, this.content)) return false;
 
     describe(ca); // throws if the file has no certificate, which createSecureContext() would accept
-    this.context = tls.createSecureContext({ ca: anchors(ca), cert, key });
+
+    // Every CA of the file is trusted, also an intermediate CA.
+    this.context = tls.createSecureContext({ ca, cert, key, allowPartialTrustChain: true });
     this.content = { ca, cert, key };
     return true;
   }
@@ -150,4 +134,4 @@ class Identity {
   }
 }
 
-module.exports = { Identity };
+exports.Identity = Identity;

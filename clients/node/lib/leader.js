@@ -115,4 +115,4 @@ class Leader {
   }
 }
 
-module.exports = { Leader };
+exports.Leader = Leader;

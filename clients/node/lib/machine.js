@@ -151,4 +151,4 @@ class Machine {
   }
 }
 
-module.exports = { Machine };
+exports.Machine = Machine;

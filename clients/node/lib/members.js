@@ -61,4 +61,4 @@ class Members {
   }
 }
 
-module.exports = { Members };
+exports.Members = Members;

@@ -222,4 +222,4 @@ class Session {
   }
 }
 
-module.exports = { Session };
+exports.Session = Session;

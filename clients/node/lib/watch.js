@@ -174,4 +174,4 @@ class Watch {
   }
 }
 
-module.exports = { Watch };
+exports.Watch = Watch;
