@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-cmake_minimum_required(VERSION 3.20)
+cmake_minimum_required(VERSION 4.4)
 project(orderbook LANGUAGES CXX)
 
-set(CMAKE_CXX_STANDARD 20)
+set(CMAKE_CXX_STANDARD 23)
 set(CMAKE_CXX_STANDARD_REQUIRED ON)
 set(CMAKE_CXX_VISIBILITY_PRESET hidden)
 set(CMAKE_POSITION_INDEPENDENT_CODE ON)
@@ -47,6 +47,7 @@ target_link_libraries(orderbook PRIVATE messages PkgConfig::lockstep)
 # The client does not link any lockstep library.
 add_executable(trade trade.cpp orderbook.grpc.pb.cc)
 target_link_libraries(trade PRIVATE messages gRPC::grpc++)
+target_compile_options(trade PRIVATE -Wno-cpp) # Debian's Abseil includes <ciso646>, which C++20 has removed
 
 enable_testing()
 add_test(NAME matching

@@ -149,7 +149,7 @@ class OrderBook(ExampleCase):
     def check_a_full_book_accepts_only_crossing_orders(self):
         (self.directory / "full.cpp").write_text(FULL_BOOK)
 
-        self.shell("c++ -std=c++20 full.cpp build/CMakeFiles/orderbook.dir/book.cpp.o -o full; ./full")
+        self.shell("c++ -std=c++23 full.cpp build/CMakeFiles/orderbook.dir/book.cpp.o -o full; ./full")
 
 
 if __name__ == "__main__":

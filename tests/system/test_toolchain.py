@@ -38,7 +38,7 @@ class ToolchainCase(Case):
         super().setUp()
         self.root = pathlib.Path(self.directory)
         self.environment = {
-            "PATH": f"{settings.BUILD}:/usr/bin:{os.environ['PATH']}",
+            "PATH": f"{settings.BUILD}:/usr/local/bin:/usr/bin:{os.environ['PATH']}",
             "PKG_CONFIG_PATH": f"{settings.BUILD}/meson-uninstalled",
         }
 
