@@ -8,8 +8,8 @@ project(
   license: 'Apache-2.0',
   meson_version: '>=1.0.0',
   default_options: [
-    'c_std=gnu11',
-    'cpp_std=gnu++17',
+    'c_std=none',
+    'cpp_std=none',
     'warning_level=3',
     'buildtype=debugoptimized',
     'b_ndebug=false',
@@ -19,6 +19,16 @@ project(
 
 cc = meson.get_compiler('c')
 fs = import('fs')
+
+compiler_versions = {'gcc': '>=16', 'clang': '>=22'}
+assert(
+  cc.version().version_compare(compiler_versions.get(cc.get_id(), '<0')),
+  'lockstep needs GCC 16 or Clang 22; choose one with CC and CXX, such as CC=clang-22 CXX=clang++-22',
+)
+
+# The options c_std and cpp_std of Debian 12's meson do not know these standards, yet it recommends them over -std.
+add_project_arguments('--std=gnu23', language: 'c')
+add_project_arguments('--std=gnu++23', language: 'cpp')
 
 add_project_arguments('-D_GNU_SOURCE', '-fno-omit-frame-pointer', language: 'c')
 add_project_arguments(

@@ -1,16 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""embed.py FILE NAME: print FILE as a C array NAME and its size NAME_bytes, for the build."""
+"""embed.py FILE NAME: print the C source of an array NAME that embeds FILE, and of its size NAME_bytes."""
 
+import os
 import sys
 
 path, name = sys.argv[1:]
-with open(path, "rb") as file:
-    data = file.read()
 print("/* Made by proto/embed.py. */")
 print("#include <stddef.h>\n#include <stdint.h>")
 print(f"extern const uint8_t {name}[];\nextern const size_t {name}_bytes;")
-print(f"const size_t {name}_bytes = {len(data)};")
-print(f"const uint8_t {name}[] = {{")
-for at in range(0, len(data), 20):
-    print("".join(f"{byte}," for byte in data[at : at + 20]))
-print("};")
+print(f'const uint8_t {name}[] = {{\n#embed "{os.path.abspath(path)}"\n}};')
+print(f"const size_t {name}_bytes = sizeof {name};")

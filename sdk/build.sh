@@ -280,7 +280,7 @@ compile() {
 }
 
 compile_native_c() { compile cc $shared -g $strict_c "$@"; }
-compile_cxx() { compile c++ $shared -g -std=gnu++20 "$@"; }
+compile_cxx() { compile c++ $shared -g -std=gnu++23 "$@"; }
 compile_native_cxx() {
     if [ -n "$scratch" ] && precompile_headers "$1"; then set -- -include "$prelude" "$@"; fi
     compile_cxx "$@"

@@ -12,7 +12,7 @@ sysroot=$PWD/build/arm64-sysroot
 # The arm64 libraries are only unpacked, so the host's package database stays unchanged.
 create_sysroot() {
     local codename
-    local packages=(libc6-dev libstdc++6 libuv1-dev liblmdb-dev libnghttp2-dev libprotobuf-c-dev libprotobuf-dev
+    local packages=(libc6-dev libstdc++-12-dev libuv1-dev liblmdb-dev libnghttp2-dev libprotobuf-c-dev libprotobuf-dev
         libisal-dev libxxhash-dev libzstd-dev libseccomp-dev libssl-dev check)
 
     # Without this package, meson.build compiles llhttp from the host's sources.
@@ -32,8 +32,8 @@ create_sysroot() {
 configure() {
     cat >"$sysroot/cross.ini" <<END
 [binaries]
-c = ['aarch64-linux-gnu-gcc', '--sysroot=$sysroot']
-cpp = ['aarch64-linux-gnu-g++', '--sysroot=$sysroot']
+c = ['clang-22', '--target=aarch64-linux-gnu', '--sysroot=$sysroot']
+cpp = ['clang++-22', '--target=aarch64-linux-gnu', '--sysroot=$sysroot']
 ar = 'aarch64-linux-gnu-ar'
 strip = 'aarch64-linux-gnu-strip'
 pkgconfig = 'pkg-config'

@@ -20,7 +20,8 @@ main=$(source_of Debian) security=$(source_of Debian-Security)
 mmdebstrap --variant=minbase --include=sudo,ca-certificates "$release" "$root" \
     ${main:+"deb $main $release main"} ${main:+${security:+"deb $security $release-security main"}}
 cp /etc/hosts "$root/etc"
-cp /etc/ssl/certs/ca-certificates.crt "$root/etc/host-ca.crt" # npm shall trust what this host trusts
+cp /etc/ssl/certs/ca-certificates.crt "$root/etc/host-ca.crt" # downloads shall trust what this host trusts
+if micromamba=$(command -v micromamba); then cp "$micromamba" "$root/usr/local/bin"; fi
 chroot "$root" useradd --create-home --home-dir /user user
 echo 'user ALL=(ALL) NOPASSWD: ALL' >"$root/etc/sudoers.d/user"
 # The tests of upgrades need the history, to build earlier releases.

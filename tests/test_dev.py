@@ -511,11 +511,12 @@ class ExtendedSuites(EquippedHost):
         self.assertEqual(re.findall(r"(?m)^ {6}(\w+)", self.dev("help")[1]), suites)
         self.assertNotIn("command not found", self.long(CI="true"))
 
-        # The workflow installs micromamba for exactly the suites that need it.
+        # These suites need micromamba themselves, and the workflow installs it for all, for their toolchain.
         (self.tree / "bin/micromamba").unlink()
         candidates = {"endurance", "etcd", "go", "packages", "platforms", "tools"}.intersection(suites)
         in_need = [suite for suite in candidates if "install micromamba" in self.long(suite)]
-        self.assertEqual(set(re.findall(r"matrix.suite == '(\w+)'", workflow)), {*in_need, *absent})
+        self.assertCountEqual(in_need, candidates)
+        self.assertIn("- *micromamba\n      - run: tools/toolchain.sh\n      - run: ./dev test long", workflow)
 
     def test_the_suite_core_removes_all_extensions_and_then_each_alone(self):
         shutil.rmtree(self.tree / "extensions")

@@ -37,11 +37,12 @@ jobs:
             echo "::error::the tag is $GITHUB_REF_NAME, but its commit has the version $version"
             exit 1
           fi
-      - name: Install micromamba, for syft and the toolchain of the relocatable archive
+      - name: Install micromamba, for syft and the toolchains
         uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - run: tools/toolchain.sh
       - run: ./dev release
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:

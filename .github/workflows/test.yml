@@ -57,6 +57,12 @@ jobs:
     timeout-minutes: 30
     steps:
       - *checkout
+      - &micromamba
+        uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: sudo tools/toolchain.sh # this Ubuntu has neither GCC 16 nor Clang 22
       - run: ./dev demo
       - run: ./dev test
       - run: meson setup build/plain && meson test -C build/plain --print-errorlogs
@@ -75,13 +81,9 @@ jobs:
     steps:
       - *git
       - *checkout
-      - if: matrix.part == 'lint'
-        run: apt-get install -y -q --no-install-recommends bzip2 curl
-      - if: matrix.part == 'lint' # for the pinned formatters and linters
-        uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - run: apt-get install -y -q --no-install-recommends bzip2 curl
+      - *micromamba
+      - run: tools/toolchain.sh
       - run: ./dev test ${{ matrix.part }}
 
   long:
@@ -98,17 +100,9 @@ jobs:
     steps:
       - *git
       - *checkout
-      - if: >-
-          matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'go' ||
-          matrix.suite == 'packages' || matrix.suite == 'tools'
-        run: apt-get install -y -q --no-install-recommends bzip2 curl
-      - if: >-
-          matrix.suite == 'endurance' || matrix.suite == 'etcd' || matrix.suite == 'go' ||
-          matrix.suite == 'packages' || matrix.suite == 'tools'
-        uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - run: apt-get install -y -q --no-install-recommends bzip2 curl
+      - *micromamba
+      - run: tools/toolchain.sh
       - run: ./dev test long ${{ matrix.suite }}
         env:
           LOCKSTEP_OBJECTS_MB: 500 # the large Kubernetes of `etcd` would exceed a runner's memory and disk

@@ -403,7 +403,8 @@ struct slice shown_address_read(const char *text, char *to, size_t capacity)
 
 void show_progress(uint64_t *shown_ns, const char *what, uint64_t done, uint64_t total, const char *amount)
 {
-    enum { BAR_COLUMNS = 30, BAR_PAUSE_NS = 100000000 };
+    constexpr int BAR_COLUMNS = 30;
+    constexpr int BAR_PAUSE_NS = 100000000;
     char bar[BAR_COLUMNS + 1] = "";
     if (done != total && cli_now_ns() < *shown_ns + BAR_PAUSE_NS) return;
 

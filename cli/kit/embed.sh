@@ -2,12 +2,12 @@
 # SPDX-License-Identifier: Apache-2.0
 # embed.sh NAME FILE... - prints the C source of the list NAME, which holds these files; see embedded.h.
 set -eu
-printf '#include "cli/kit/embedded.h"\n#pragma GCC diagnostic ignored "-Woverlength-strings"\n'
+echo '#include "cli/kit/embedded.h"'
 printf 'const struct embedded_file %s[] = {\n' "$1"
 shift
 for file; do
-    printf '{"%s", "%s", %d,\n' "$(basename "$(realpath "${file%/*}")")" "${file##*/}" "$(wc -c <"$file")"
-    od -An -v -to1 -w64 "$file" | tr ' ' '\134' | sed 's/.*/"&"/'
-    echo '},'
+    folder=$(realpath "${file%/*}")
+    printf '{"%s", "%s", %d, (const char *)(const unsigned char[]){\n' "${folder##*/}" "${file##*/}" "$(wc -c <"$file")"
+    printf '#embed "%s" suffix(,)\n0}},\n' "$folder/${file##*/}"
 done
 echo '{0}};'

@@ -450,7 +450,7 @@ static const struct cli_flag starter_flags[] = {
     [FLAG_TYPESCRIPT] = {"typescript", NULL,
                          WITH_TYPESCRIPT("create an npm project with a managed state machine in NAME.ts", NULL)},
     [FLAG_RUST] = {"rust", NULL, "create a Cargo project with a gRPC service in NAME.rs"},
-    [FLAG_CPP] = {"cpp", NULL, "use C++20 instead of C"},
+    [FLAG_CPP] = {"cpp", NULL, "use C++23 instead of C"},
     {0},
 };
 

@@ -28,7 +28,7 @@ class FromGit(unittest.TestCase):
     def setUpClass(cls):
         cls.root = pathlib.Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
         cls.prefix = cls.root / "prefix"
-        cls.environment = {"HOME": str(cls.root), "PATH": f"{cls.prefix}/bin:/usr/bin:/bin"}
+        cls.environment = {"HOME": str(cls.root), "PATH": f"{cls.prefix}/bin:/usr/local/bin:/usr/bin:/bin"}
         (cls.root / ".gitconfig").write_text("[safe]\ndirectory = *\n")
 
         cls.shell(

@@ -4,7 +4,7 @@
 # configure DIRECTORY CC OPTIONS...: runs meson setup, and again if the options, the optional packages or the
 # extensions have changed. meson itself does not notice an extension that is added.
 configure() {
-    local directory=$1 compiler=$2
+    local directory=$1 compiler=$2 cxx
     shift 2
 
     # build/ keeps the TypeScript engine once it has it. The other builds borrow its QuickJS, which is slow to compile.
@@ -24,7 +24,8 @@ configure() {
     if [ ! -f "$directory/build.ninja" ]; then
         # After an interrupted setup, meson would consider the directory configured, and write no build.ninja.
         rm -f "$directory/meson-private/coredata.dat"
-        CC=$compiler CXX=${compiler/gcc/g}++ meson setup "$@" "$directory" || return
+        cxx=${compiler/gcc/g++}
+        CC=$compiler CXX=${cxx/clang/clang++} meson setup "$@" "$directory" || return
     elif [ "$(cat "$directory/dev-options" 2>/dev/null)" != "$setup_key" ]; then
         meson setup --reconfigure "$@" "$directory" || return # `meson configure` would not know a new option
     fi
@@ -52,12 +53,12 @@ optimised=("${common[@]}" -Doptimization=2 -Dc_args=-g1)
 
 # compile_quick enabled|disabled [TARGET...]: the first argument says whether the tests are built, too
 compile_quick() {
-    configure build gcc "${quick[@]}" "-Dtests=$1" && ninja -C build -j "$processors" "${@:2}"
+    configure build "$cc" "${quick[@]}" "-Dtests=$1" && ninja -C build -j "$processors" "${@:2}"
 }
 
 # compile_optimised TARGET...: for benchmarks, and for searches that run much longer than they compile
 compile_optimised() {
-    configure build/O2 gcc "${optimised[@]}" -Dtests=enabled && ninja -C build/O2 -j "$processors" "$@"
+    configure build/O2 "$cc" "${optimised[@]}" -Dtests=enabled && ninja -C build/O2 -j "$processors" "$@"
 }
 
 # compile_tests_outside DIRECTORY [SUITE...]: builds only what the tests outside these suites need
@@ -71,7 +72,7 @@ compile_tests_outside() {
 # compile_sanitized DIRECTORY SANITIZERS OPTIMISATION [EXCLUDED_SUITE...]
 # Inlining instrumented code is slow, and gains the tests little.
 compile_sanitized() {
-    configure "$1" clang "${common[@]}" -Dtests=enabled "-Db_sanitize=$2" "-Doptimization=$3" -Db_lundef=false \
+    configure "$1" clang-22 "${common[@]}" -Dtests=enabled "-Db_sanitize=$2" "-Doptimization=$3" -Db_lundef=false \
         "${unity[@]}" '-Dc_args=-fno-sanitize-recover=all -fno-inline-functions -g1' &&
         compile_tests_outside "$1" "${@:4}"
 }
@@ -79,9 +80,9 @@ compile_sanitized() {
 compile_asan() { compile_sanitized build/asan address,undefined 1 "$@"; }
 compile_tsan() { compile_sanitized build/tsan thread 0 "$@"; }
 
-# The published figures are measured with the optimisation settings of the released packages.
+# The published figures are measured with the optimisation settings of the released archive.
 compile_as_released() {
-    configure build/lto gcc -Dtests=disabled -Ddebug=false -Db_lto=true &&
+    configure build/lto "$cc" -Dtests=disabled -Ddebug=false -Db_lto=true &&
         ninja -C build/lto -j "$processors" lockstep kv.so
 }
 

@@ -3,6 +3,20 @@
 
 has_apt() { command -v dpkg-query >/dev/null && command -v apt-get >/dev/null; }
 
+# is_older VERSION MINIMUM: false for an empty VERSION
+is_older() { [ -n "$1" ] && ! printf '%s\n' "$2" "$1" | sort --check=quiet --version-sort; }
+
+# Debian's own GCC is too old, but it has Clang 22. The tests configure further builds, which take it from CC and CXX.
+cc=gcc
+if ! type -P gcc >/dev/null || is_older "$(gcc -dumpversion)" 16; then
+    cc=clang-22
+    export CC=clang-22 CXX=clang++-22
+fi
+
+has_compiler() { type -P "$cc"; }
+has_node() { type -P node && ! is_older "$(node --version)" v26; }
+has_cmake() { type -P cmake && ! is_older "$(cmake --version | sed -n 's/^cmake version //p')" 4.4; }
+
 # Some distributions have llhttp only as sources, which meson.build compiles.
 has_llhttp() { pkg-config --exists 'libllhttp >= 9.1' || [ -f /usr/share/llhttp/llhttp.c ]; }
 
@@ -118,7 +132,7 @@ advice() {
     elif as_root true 2>/dev/null; then
         echo "apt could not install these, or only in a version that is too old: $(names <<<"$1")"
         echo "Check that apt's sources include the security updates, and on Ubuntu the component universe."
-        echo "docs/install.md lists the supported platforms, and has an archive that needs no packages."
+        echo "docs/install.md lists the versions and the supported platforms, and has an archive that needs no packages."
     else
         echo "these packages are missing: $(names <<<"$1")" | fold -s -w 100
         echo "./dev never asks for a password. Install them yourself, or run 'sudo -v' and then ./dev again."

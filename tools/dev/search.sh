@@ -21,7 +21,7 @@ fuzz() {
     [[ $seconds =~ ^[0-9]+$ ]] || die "fuzz: '$seconds' is not a number of seconds; run ./dev help"
 
     ensure build test sanitize
-    step "build the fuzz targets" make build/fuzz clang -Dtests=enabled -Dfuzz=true \
+    step "build the fuzz targets" make build/fuzz clang-22 -Dtests=enabled -Dfuzz=true \
         -Db_sanitize=address,undefined -Db_lundef=false \
         '-Dc_args=-fno-sanitize-recover=all -fsanitize=fuzzer-no-link'
 
@@ -47,8 +47,8 @@ same_runs() {
     [[ $1 =~ ^[0-9]+$ ]] || die "sim --same: expected a number of seeds; run ./dev help"
     build_optimised kit/sim/lockstep-sim kv.so
     make build/gcc-O0 gcc -Dtests=disabled -Doptimization=0
-    make build/clang clang -Dtests=disabled -Ddebug=false
-    make build/clang-O0 clang -Dtests=disabled -Doptimization=0
+    make build/clang clang-22 -Dtests=disabled -Ddebug=false
+    make build/clang-O0 clang-22 -Dtests=disabled -Doptimization=0
     tests/model/sim/same.sh "$1" build/O2 build/gcc-O0 build/clang build/clang-O0
 }
 

@@ -225,9 +225,11 @@ check_arm64() {
 }
 
 long_platforms() {
-    if has_root "Debian 13"; then
+    # The README's commands need only Debian's packages, but the system tests need a newer Node.js and CMake.
+    local toolchain='sudo MAMBA_SSL_VERIFY=/etc/host-ca.crt tools/toolchain.sh && rm -rf build'
+    if has_root "Debian 13" && has_micromamba "Debian 13"; then
         ensure root
-        check "Debian 13" tests/new_debian.sh trixie './dev demo && ./dev test && ./dev test system'
+        check "Debian 13" tests/new_debian.sh trixie "./dev demo && ./dev test && $toolchain && ./dev test system"
     fi
 
     check_arm64

@@ -36,8 +36,8 @@ DEBIAN_LIBRARIES = DEBIAN / f"usr/lib/{CPU}-linux-gnu"
 GLIBC_MINOR = 34
 
 CONDA_PACKAGES = [
-    f"gcc_{CONDA_PLATFORM}=12",
-    f"gxx_{CONDA_PLATFORM}=12",
+    f"gcc_{CONDA_PLATFORM}=16",
+    f"gxx_{CONDA_PLATFORM}=16",
     f"sysroot_{CONDA_PLATFORM}=2.{GLIBC_MINOR}",
     "meson",
     "ninja",

@@ -8,8 +8,8 @@ set -eu
 file=$1
 
 case $file in
-*.c | *.h) flags=(-xc -std=gnu11 -fms-extensions) ;;
-*) flags=(-xc++ -std=gnu++20) ;;
+*.c | *.h) flags=(-xc -std=gnu23 -fms-extensions) ;;
+*) flags=(-xc++ -std=gnu++23) ;;
 esac
 
 flags+=(-D_GNU_SOURCE -DLOCKSTEP_HAS_SQL -DLOCKSTEP_HAVE_ISAL -DVERSION=1 -DINDEX=1)

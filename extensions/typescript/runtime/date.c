@@ -323,7 +323,8 @@ static bool date_read_token(struct date_parser *parser)
 /* Years start in March here, so that a leap day is the last day of its year. */
 static double date_days_since_1970(int year, int month, int day)
 {
-    enum { DAYS_BEFORE_1970 = 719468, DAYS_OF_FIVE_MONTHS = 153 };
+    constexpr int DAYS_BEFORE_1970 = 719468;
+    constexpr int DAYS_OF_FIVE_MONTHS = 153;
     const double years = year - (month < 3);
     const int days_before_month = (DAYS_OF_FIVE_MONTHS * ((month + 9) % 12) + 2) / 5;
     const double leap_days = floor(years / 4) - floor(years / 100) + floor(years / 400);

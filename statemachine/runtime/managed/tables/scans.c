@@ -106,7 +106,7 @@ static void scan_refuse_unfinished(struct managed_call *call, const struct index
     const bool is_delivery = call->may_change && command != &call->no_command && command->kind != LOCKSTEP_CALL &&
                              command->kind != LOCKSTEP_FROM_CLIENT;
 
-    managed_call_refuse(call, is_delivery ? LOCKSTEP_PENDING : LOCKSTEP_GRPC_FAILED_PRECONDITION,
+    managed_call_refuse(call, is_delivery ? (int)LOCKSTEP_PENDING : (int)LOCKSTEP_GRPC_FAILED_PRECONDITION,
                         "the index %s is still being built; try again later", index_name(index));
 }
 
