@@ -20,11 +20,10 @@ const program = ts.createProgram(files, {
   moduleDetection: ts.ModuleDetectionKind.Force,
   typeRoots: [`${modules}/@types`],
   types: ['node'],
-  baseUrl: process.cwd(),
   paths: {
-    'lockstep-client': ['clients/node/lib/api.d.ts'],
-    'lockstep-machine': ['extensions/typescript/lockstep-machine/index.ts'],
-    'lockstep-machine/testing': ['extensions/typescript/lockstep-machine/testing.ts'],
+    'lockstep-client': [path.resolve('clients/node/lib/api.d.ts')],
+    'lockstep-machine': [path.resolve('extensions/typescript/lockstep-machine/index.ts')],
+    'lockstep-machine/testing': [path.resolve('extensions/typescript/lockstep-machine/testing.ts')],
     typescript: [`${modules}/typescript/lib/typescript.d.ts`],
     zod: [`${modules}/zod/index.d.ts`], // a state machine's types are inferred from its schemas
   },
