@@ -26,6 +26,9 @@ create_sysroot() {
 
     # With a merged /usr, no library package provides /lib, where binaries expect the dynamic loader.
     [ -e "$sysroot.partial/lib" ] || ln -s usr/lib "$sysroot.partial/lib"
+
+    # An absolute link, such as libm.so, would lead out of the sysroot.
+    find "$sysroot.partial" -lname '/*' -printf "$sysroot%l\0%p\0" | xargs -0 -r -n 2 ln -sfn
     mv "$sysroot.partial" "$sysroot"
 }
 
