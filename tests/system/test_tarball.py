@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import platform
+import re
 import shutil
 import tempfile
 import unittest
@@ -33,7 +34,7 @@ class Archive(unittest.TestCase):
         self.root.chmod(0o755)
 
         shutil.copytree(OLD_GLIBC, self.root / "lib64")
-        shutil.copy(TOOLCHAIN / f"{CPU}-conda-linux-gnu/lib/libgcc_s.so.1", self.root / "lib64")
+        shutil.copy(TOOLCHAIN / "lib/libgcc_s.so.1", self.root / "lib64")
         (self.root / "lib").symlink_to("lib64")
         for name in ("dev", "user", "proc", "tmp"):
             (self.root / name).mkdir()
@@ -100,6 +101,11 @@ class Archive(unittest.TestCase):
         self.on_host("cc client.c -o client $(pkg-config --cflags --libs lockstep-client); ./client")
 
         self.assertEqual(self.in_bare_root("lockstep query get from --timeout 1m"), "C")
+
+    def test_the_unwinder_of_gcc_11_suffices(self):
+        """Hosts with glibc 2.34 have that one, whereas the bare root has the toolchain's."""
+        needs = self.on_host("find opt/lockstep -type f | xargs readelf --version-info 2>/dev/null || true")
+        self.assertLessEqual(max(map(int, re.findall(r"Name: GCC_(\d+)", needs))), 11)
 
     def test_the_archive_is_whole(self):
         self.assertEqual(installation.missing_files(self.home / "opt/lockstep"), [])
