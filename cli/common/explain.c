@@ -168,6 +168,9 @@ static const struct refusal_text {
      "cause is an infinite message loop between entities.",
      "Inspect the messages with 'lockstep dead-letters'. Break the loop, or raise the limit with 'lockstep state "
      "limits'."},
+    {"1019", "an index is still being built",
+     "The command reads an index that is incomplete, or adds a key to an incomplete unique index. Nothing was changed.",
+     "Send the command again later. 'lockstep status' shows the progress of the build."},
 };
 
 static const struct exit_text {

@@ -247,6 +247,14 @@ static const char *guard_job(struct lockstep_state *state, const char *queue, st
     return id;
 }
 
+static uint64_t guard_new_id(struct lockstep_state *state)
+{
+    guard_expect_command("lockstep_new_id");
+    const uint64_t id = guard.real->new_id(state);
+    guard_fill_stack();
+    return id;
+}
+
 /* --- the payloads of a plain state machine --- */
 
 struct lockstep_bytes guard_lend_payload(const char *function, struct lockstep_bytes payload)
@@ -299,6 +307,7 @@ static void guard_begin(struct lockstep_state *state, const char *function, bool
     guard.calls.timer_cancel = guard_timer_cancel;
     guard.calls.job = guard_job;
     guard.calls.prefetch = guard_prefetch_keys;
+    guard.calls.new_id = guard_new_id;
 
     state->calls = &guard.calls;
     guard_fill_stack();

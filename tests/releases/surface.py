@@ -80,7 +80,7 @@ def c_symbols():
     """A member has its place in the struct, because a machine's file depends on that."""
     for header in [*TREE.glob("sdk/include/lockstep/*.h"), *TREE.glob("extensions/*/include/lockstep/*.h")]:
         text = re.sub(r'/\*.*?\*/|"(?:\\.|[^"\\\n])*"| LOCKSTEP_OPTIONAL(?=;)', "", header.read_text(), flags=re.S)
-        values = dict(re.findall(r"\b(LOCKSTEP_\w+)(?:, | = | +)(-?\d+)(?=[,\n]| })", text))
+        values = dict(re.findall(r"\b(LOCKSTEP_\w+)(?:, | = | +)(-?\d+)(?= *[,\n}])", text))
         for name in set(re.findall(r"\b(?:lockstep|LOCKSTEP)_\w+", text)) - {f"LOCKSTEP_{header.stem.upper()}_H"}:
             yield f"c {name}" + (f" = {values[name]}" if name in values else "")
         for name, body in re.findall(r"^struct (lockstep_\w+) \{(.*?)^\}", text, re.M | re.S):
@@ -133,7 +133,9 @@ def promised():
 
 
 def unannounced(before, now, changes):
-    return sorted(line for line in before - now if f"`{line.partition(' ')[2].partition(' = ')[0]}`" not in changes)
+    """A name that was listed without a value may gain one."""
+    gone = before - now - {line.partition(" = ")[0] for line in now}
+    return sorted(line for line in gone if f"`{line.partition(' ')[2].partition(' = ')[0]}`" not in changes)
 
 
 def main():

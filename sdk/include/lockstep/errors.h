@@ -68,7 +68,8 @@ enum lockstep_refusal {
     LOCKSTEP_MOVED = 1015,        /* another shard has the entity; nothing was done */
     LOCKSTEP_FENCED = 1016,       /* the shard was restored, and waits for an operator */
     LOCKSTEP_NO_METHOD = 1017,    /* this kind of state machine does not accept such a request */
-    LOCKSTEP_CYCLE = 1018         /* only of a dead letter: its command or timer has caused too many messages */
+    LOCKSTEP_CYCLE = 1018,        /* only of a dead letter: its command or timer has caused too many messages */
+    LOCKSTEP_NOT_YET = 1019       /* the command needs an index that is still being built; nothing was done */
 };
 
 /* Return the human-readable text of an error code. Never NULL; the string is static. Any thread. */

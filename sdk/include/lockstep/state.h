@@ -153,6 +153,7 @@ struct lockstep_state_calls {
     int (*fault)(struct lockstep_state *state, struct lockstep_bytes why);
     const struct lockstep_table_calls *tables;
     void (*prefetch)(struct lockstep_state *state, const struct lockstep_bytes *keys, size_t count); /* may be NULL */
+    uint64_t (*new_id)(struct lockstep_state *state);
 };
 
 /* The first argument of every call; valid until the call returns. */
@@ -160,7 +161,7 @@ struct lockstep_state {
     uint32_t size, reserved;
     const struct lockstep_state_calls *calls;
     /* Never NULL. The command, with its time_ns, position and client; a timer has the client "", and an answer has its
-     * worker. Every other call has the time_ns of the newest command, or 0 before the first. For a linearizable
+     * worker. Timers that fire together share a position, so name rows with lockstep_new_id(). Every other call has the time_ns of the newest command, or 0 before the first. For a linearizable
      * query, lockstep normally keeps that time under a second old. A query also has `client`, and in a service
      * `method` and `cluster_id`. */
     const struct lockstep_command *command;
@@ -399,6 +400,15 @@ static inline void lockstep_report_backfill(struct lockstep_state *state, const 
 #define LOCKSTEP_IMPORT_BACKFILL "lockstep_import"
 
 /* --- making keys and values --- */
+
+/* Return an id for a row or a timer. It is greater than every id that this call or an earlier successful one has got,
+ * also across upgrades and rollbacks. It has 16 decimal digits, so ids are ordered as text too, and it is below 2^53.
+ * Ids follow the log time in microseconds, so they have gaps, and can be guessed. Not allowed in a query; returns 0
+ * there. */
+static inline uint64_t lockstep_new_id(struct lockstep_state *state)
+{
+    return state->calls->new_id(state);
+}
 
 /* Return the bytes of a C string, without the terminating zero. They are not copied. */
 static inline struct lockstep_bytes lockstep_text(const char *text)

@@ -86,7 +86,7 @@ static bool managed_call_allows_key(struct managed_call *call, struct lockstep_b
     return managed_call_allows_size(call, "a key", key.count, 1, LOCKSTEP_STATE_KEY_BYTES_MAX);
 }
 
-static bool managed_call_allows_change(struct managed_call *call, const char *function)
+bool managed_call_allows_change(struct managed_call *call, const char *function)
 {
     if (!call->may_change)
         managed_call_refuse(call, LOCKSTEP_READ_ONLY, "only a command may call %s(); %s", function,
@@ -471,6 +471,7 @@ static const struct lockstep_state_calls managed_calls = {
     .report_backfill = managed_report_backfill,
     .fault = managed_fault,
     .prefetch = managed_prefetch_keys,
+    .new_id = managed_new_id,
 };
 
 /* --- the beginning and the end of a call --- */

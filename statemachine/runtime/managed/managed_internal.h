@@ -27,6 +27,7 @@ enum {
     MANAGED_ROW_REWINDS, /* the only row has a struct rewinds, and the last key that its pass has visited */
     MANAGED_ROW_INDEX,   /* the phase of an index (tables/catalog.c) */
     MANAGED_ROW_ENTRY,   /* not a row: an entry of an index (tables/entries.c) */
+    MANAGED_ROW_LAST_ID, /* the only row has the last result of lockstep_new_id() (ids.c) */
 };
 
 /* The `owner` of a job says what the version that added the job would do with its answer. */
@@ -100,6 +101,11 @@ static inline struct managed *managed_of(const struct background *b)
     return (struct managed *)((uintptr_t)b - offsetof(struct managed, background));
 }
 
+static inline struct managed *managed_of_state(struct lockstep_state *state)
+{
+    return (struct managed *)((uintptr_t)state - offsetof(struct managed, call));
+}
+
 static inline struct lockstep_bytes bytes_of_slice(struct slice word)
 {
     return (struct lockstep_bytes){word.data, word.size};
@@ -134,6 +140,9 @@ __attribute__((format(printf, 3, 4))) void managed_call_refuse(struct managed_ca
 /* The same for a lack of memory, which overrides an earlier rejection. */
 void managed_call_fail_no_memory(struct managed_call *call);
 
+/* Whether the call may change the state. If not, reject it, and name the function of state.h that it has called. */
+bool managed_call_allows_change(struct managed_call *call, const char *function);
+
 /* Keep or undo the changes (MS2). The reply stays in the call.
  * returned  the result of the author's function
  * events    takes the events if the changes are kept; NULL = drop them
@@ -166,6 +175,11 @@ static inline int managed_run_author(struct managed *managed, int (*function)(vo
     if (managed->catch_exceptions == NULL) return function(argument);
     return managed->catch_exceptions(&managed->call.interface, function, argument);
 }
+
+/* --- ids.c --- */
+
+/* Implements lockstep_new_id(). */
+uint64_t managed_new_id(struct lockstep_state *state);
 
 /* --- rows.c --- */
 

@@ -3,6 +3,7 @@ managed_sources = files(
   'call.c',
   'delivery.c',
   'exceptions.c',
+  'ids.c',
   'managed.c',
   'migration.c',
   'operator.c',

@@ -12,11 +12,6 @@ enum {
 };
 static_assert(1 + INDEX_NAME_BYTES + LOCKSTEP_ENTRY_BYTES_MAX + 1 <= LOCKSTEP_STATE_KEY_BYTES_MAX, "an entry is a key");
 
-static inline struct managed *managed_of_state(struct lockstep_state *state)
-{
-    return (struct managed *)((uintptr_t)state - offsetof(struct managed, call));
-}
-
 static inline struct slice slice_of_pair_bytes(struct lockstep_bytes bytes)
 {
     return slice_of_bytes(bytes.count > 0 ? bytes.at : "", bytes.count);
@@ -166,6 +161,14 @@ bool table_scan_open(struct lockstep_state *state, struct lockstep_scan *scan);
 bool table_scan_next(struct lockstep_state *state, struct lockstep_scan *scan);
 uint64_t table_scan_count(struct lockstep_state *state, struct lockstep_scan *scan);
 struct lockstep_bytes table_scan_token(struct lockstep_state *state, struct lockstep_scan *scan);
+
+/* --- tokens.c. The results lie in the scratch memory of the open call. --- */
+
+/* The token that continues after position->key, followed by a zero byte. Empty if memory has run out. */
+struct lockstep_bytes token_write(struct lockstep_state *state, const struct lockstep_range *position);
+
+/* Set position->key from a token. Returns false if the token is invalid, or has another prefix or direction. */
+bool token_read(struct lockstep_state *state, struct lockstep_bytes token, struct lockstep_range *position);
 
 /* --- steps.c --- */
 

@@ -12,6 +12,7 @@ managed_sources += files(
   'scans.c',
   'schema.c',
   'steps.c',
+  'tokens.c',
   'upgrade.c',
   'writes.c',
 )
