@@ -219,7 +219,12 @@ HOMES = {
     "protobuf-c/": ["proto/"],
     "google/protobuf/": ["proto/transcode.cc", "proto/transcode_check.cc"],
     "absl/": ["proto/transcode.cc"],
-    "openssl/": ["proto/tls/internal.h", "storage/directory/version_file.c"],
+    "openssl/": [
+        "proto/tls/internal.h",
+        "storage/directory/version_file.c",
+        "tests/unit/statemachine/test_managed_tokens.c",
+    ],
+    "wmmintrin.h": ["statemachine/runtime/managed/tables/aes.c"],
     "isa-l": ["base/crc32c.c"],
     "xxhash.h": ["statemachine/", "extensions/entities/runtime/", "storage/lsm/record.c"],
     "zstd": ["storage/snapshot/compress.c"],

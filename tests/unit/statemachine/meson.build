@@ -9,6 +9,7 @@ foreach name, dependencies : {
   'managed_json': [dep_shapes, dep_unit],
   'managed_operator': [dep_direct, dep_unit],
   'managed_tables': [dep_direct, dep_unit],
+  'managed_tokens': [dep_crypto, dep_direct, dep_unit],
   'memtable': [dep_heap, dep_unit, declare_dependency(link_args: '-Wl,--wrap=madvise')],
   'memtable_threads': dep_unit_threads,
   'session_buckets': dep_unit,

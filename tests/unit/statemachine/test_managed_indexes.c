@@ -307,7 +307,7 @@ static void write_in_old_runtime(unsigned id, struct lockstep_bytes row)
 static struct reading {
     struct lockstep_scan scan;
     size_t page_rows;
-    char token[128];
+    char token[256];
     uint64_t first_count; /* by lockstep_scan_count(), before the first row */
     size_t count;
     unsigned ids[TAGS * IDS];

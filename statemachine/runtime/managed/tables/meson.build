@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 managed_sources += files(
+  'aes.c',
   'background.c',
   'browse.c',
   'build_id.c',
@@ -11,6 +12,7 @@ managed_sources += files(
   'message_types.c',
   'scans.c',
   'schema.c',
+  'siv.c',
   'steps.c',
   'tokens.c',
   'upgrade.c',

@@ -1,49 +1,110 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* tokens.c - the page tokens of scans.
  *
- * A token is hex text: a checksum, and the rest of the last key after the range's prefix. The checksum also covers that
- * prefix and the direction, so a damaged token or one of another scan is an error. It is not a signature, and need not
- * be one: whatever the rest is, the scan stays within its prefix and its bounds.
+ * A token is the rest of the last key after the range's prefix, padded, encrypted with AES-SIV, and written in hex. The
+ * prefix and the direction are associated data, so a token of another scan is an error. The cipher's key comes from the
+ * cluster's secret, which all replicas share, and which outlives upgrades and restores.
+ *
+ * Release 0.6 wrote a checksum and the plain rest. Such tokens may be stored in timers and rows, so they are still
+ * read. Anybody can compute one, but whatever the rest is, the scan stays within its prefix and its bounds. The formats
+ * need no marker: a token passes the other format's check as rarely as random digits do.
  *
  * Thread: the state machine thread. Rule: TB2 complete-or-rejected. */
 #include <xxhash.h>
 
 #include "base/copy.h"
+#include "base/little.h"
 #include "base/text.h"
 #include "statemachine/runtime/managed/tables/internal.h"
+#include "statemachine/runtime/managed/tables/siv.h"
 
-enum { TOKEN_CHECKSUM_DIGITS = 2 * sizeof(uint64_t) };
+enum {
+    /* The rest is followed by TOKEN_END and zeros, up to a multiple of this size. So the tokens of most indexes all
+     * have one length, which says nothing about a key. */
+    TOKEN_PADDED_BYTES = 64,
+    TOKEN_END = 0x80,
+    TOKEN_BYTES_MAX = SIV_TAG_BYTES + LOCKSTEP_STATE_KEY_BYTES_MAX + TOKEN_PADDED_BYTES,
+    TOKEN_CHECKSUM_BYTES = sizeof(uint64_t), /* of release 0.6 */
+};
+static_assert(SIV_SECRET_BYTES == LOCKSTEP_SECRET_BYTES, "the key depends on the whole secret");
 
-static uint64_t token_checksum(const struct lockstep_range *position)
+/* The label and the associated data are part of the format. A change would invalidate the tokens that are stored. */
+static struct siv_key token_key(const struct lockstep_state *state)
 {
-    const uint64_t seed = 2 * position->prefix.count + (position->reverse ? 1 : 0);
-    return XXH3_64bits_withSeed(position->key.at, position->key.count, seed);
+    return siv_derive_key(state->host->secret, "lockstep page token");
 }
 
-bool token_read(struct lockstep_state *state, struct lockstep_bytes token, struct lockstep_range *position)
+static struct siv_associated_data token_associated_data(const struct lockstep_range *position,
+                                                        struct lockstep_bytes parts[2])
 {
-    if (token.count < TOKEN_CHECKSUM_DIGITS || token.count % 2 != 0) return false;
-
-    const struct lockstep_bytes digits = bytes_after(token, TOKEN_CHECKSUM_DIGITS);
-    const size_t key_bytes = position->prefix.count + digits.count / 2;
-    uint8_t *key = key_bytes <= LOCKSTEP_STATE_KEY_BYTES_MAX ? lockstep_scratch(state, key_bytes) : NULL;
-    if (key == NULL) return false;
-
-    uint64_t checksum;
-    uint8_t *rest = copy_bytes(key, position->prefix.at, position->prefix.count);
-    position->key = (struct lockstep_bytes){key, key_bytes};
-    return text_parse_hex(token.at, TOKEN_CHECKSUM_DIGITS, (uint8_t *)&checksum) &&
-           text_parse_hex(digits.at, digits.count, rest) && checksum == token_checksum(position);
+    parts[0] = position->prefix;
+    parts[1] = lockstep_text(position->reverse ? "reverse" : "forward");
+    return (struct siv_associated_data){parts, 2};
 }
 
 struct lockstep_bytes token_write(struct lockstep_state *state, const struct lockstep_range *position)
 {
     const struct lockstep_bytes rest = bytes_after(position->key, position->prefix.count);
-    const size_t digits = TOKEN_CHECKSUM_DIGITS + 2 * rest.count;
+    const size_t text_bytes = (rest.count / TOKEN_PADDED_BYTES + 1) * TOKEN_PADDED_BYTES;
+    const size_t digits = 2 * (SIV_TAG_BYTES + text_bytes);
     char *token = lockstep_scratch(state, digits + 1);
     if (token == NULL) return lockstep_text("");
 
-    const uint64_t checksum = token_checksum(position);
-    *text_write_hex(text_write_hex(token, &checksum, sizeof checksum), rest.at, rest.count) = 0;
+    uint8_t message[TOKEN_BYTES_MAX];
+    memset(message + SIV_TAG_BYTES, 0, text_bytes);
+    *copy_bytes(message + SIV_TAG_BYTES, rest.at, rest.count) = TOKEN_END;
+
+    struct lockstep_bytes parts[2];
+    const struct siv_key key = token_key(state);
+    siv_encrypt(&key, token_associated_data(position, parts), message, text_bytes);
+
+    *text_write_hex(token, message, digits / 2) = 0;
     return (struct lockstep_bytes){token, digits};
+}
+
+/* Set position->key to the prefix and the rest. */
+static bool token_set_key(struct lockstep_state *state, struct lockstep_bytes rest, struct lockstep_range *position)
+{
+    const size_t key_bytes = position->prefix.count + rest.count;
+    uint8_t *key = key_bytes <= LOCKSTEP_STATE_KEY_BYTES_MAX ? lockstep_scratch(state, key_bytes) : NULL;
+    if (key == NULL) return false;
+
+    (void)copy_bytes(copy_bytes(key, position->prefix.at, position->prefix.count), rest.at, rest.count);
+    position->key = (struct lockstep_bytes){key, key_bytes};
+    return true;
+}
+
+static bool token_read_encrypted(struct lockstep_state *state, struct lockstep_bytes token,
+                                 struct lockstep_range *position)
+{
+    uint8_t message[TOKEN_BYTES_MAX];
+    if (token.count / 2 <= SIV_TAG_BYTES || !text_parse_hex(token.at, token.count, message)) return false;
+
+    struct lockstep_bytes parts[2];
+    const struct siv_key key = token_key(state);
+    const size_t text_bytes = token.count / 2 - SIV_TAG_BYTES;
+    if (!siv_decrypt(&key, token_associated_data(position, parts), message, text_bytes)) return false;
+
+    const uint8_t *text = message + SIV_TAG_BYTES;
+    const uint8_t *end = memrchr(text, TOKEN_END, text_bytes);
+    return end != NULL && token_set_key(state, (struct lockstep_bytes){text, (size_t)(end - text)}, position);
+}
+
+static bool token_read_plain(struct lockstep_state *state, struct lockstep_bytes token, struct lockstep_range *position)
+{
+    uint8_t message[TOKEN_BYTES_MAX];
+    if (token.count / 2 < TOKEN_CHECKSUM_BYTES || !text_parse_hex(token.at, token.count, message)) return false;
+
+    const struct lockstep_bytes rest = {message + TOKEN_CHECKSUM_BYTES, token.count / 2 - TOKEN_CHECKSUM_BYTES};
+    if (!token_set_key(state, rest, position)) return false;
+
+    const uint64_t seed = 2 * position->prefix.count + (position->reverse ? 1 : 0);
+    return little_get64(message) == XXH3_64bits_withSeed(position->key.at, position->key.count, seed);
+}
+
+bool token_read(struct lockstep_state *state, struct lockstep_bytes token, struct lockstep_range *position)
+{
+    if (token.count / 2 > TOKEN_BYTES_MAX) return false;
+
+    return token_read_encrypted(state, token, position) || token_read_plain(state, token, position);
 }
