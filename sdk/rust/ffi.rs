@@ -101,6 +101,7 @@ pub struct lockstep_state_calls {
     pub fault: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int,
     pub tables: *const lockstep_table_calls,
     pub prefetch: Option<unsafe extern "C" fn(*mut lockstep_state, *const lockstep_bytes, usize)>,
+    pub new_id: unsafe extern "C" fn(*mut lockstep_state) -> u64,
 }
 
 #[repr(C)]

@@ -40,13 +40,16 @@ pub mod export;
 mod ffi;
 mod json;
 mod key;
+mod list_origins;
 mod message;
 mod panics;
+mod probe;
 mod schema;
 mod service;
 mod table;
 pub mod testing;
 mod unknown_fields;
+mod wire;
 
 pub use key::{Key, KeyPart};
 pub use message::{command, operator_command, pipelined_command, query, streaming_query, Message, Stream};
@@ -290,9 +293,33 @@ impl Deref for State {
 }
 
 impl State {
-    /// Set the value of a key. A key has 1 to 4,096 bytes, and a value up to 2 MiB.
+    /// Set the value of a key. A key has 1 to 4,096 bytes, and a value up to 2 MiB. Nothing of the old value is
+    /// kept, so use [`update`](Self::update) to change a message.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         unsafe { (self.calls().put)(self.raw, lend(key.as_ref()), lend(value.as_ref())) }
+    }
+
+    /// Store a changed message, and keep the stored fields that its type does not declare, as [`Table::update`] does.
+    /// The old value, if there is one, must be a message of the same type.
+    #[track_caller]
+    pub fn update<M: Message>(&self, key: impl AsRef<[u8]>, message: &M) {
+        let key = key.as_ref();
+        if let Ok(bytes) = self.encode(message, || format!("the value of {}", key.escape_ascii())) {
+            self.put(key, unknown_fields::keep::<M>(self.get(key), bytes));
+        }
+    }
+
+    /// Encode a message that is about to be stored at `place`. Fail the call if it could not be read again.
+    #[track_caller]
+    fn encode<M: Message>(&self, message: &M, place: impl FnOnce() -> String) -> Result<Vec<u8>> {
+        let bytes = message.to_unchecked_bytes();
+        if let Err(cause) = M::check_readable(&bytes) {
+            let caller = std::panic::Location::caller();
+            let text = format!("{} {cause} ({}:{})", place(), caller.file(), caller.line());
+            unsafe { (self.calls().fault)(self.raw, lend(text.as_bytes())) };
+            return Err(Refusal::new(status::ABORTED, "the message could not be read again"));
+        }
+        Ok(bytes)
     }
 
     /// Remove a key, and return whether it existed.
@@ -335,7 +362,15 @@ impl State {
         self.command().resumed_ns
     }
 
-    /// The number of the command or tick in the log, from 1, without gaps. It is 0 in `init` and `convert`.
+    /// An id for a row or a timer. It is greater than every id that this call or an earlier successful one has got, also
+    /// across upgrades and rollbacks. It has 16 decimal digits, so ids are ordered as text too, and it is below 2^53.
+    /// Ids follow the log time in microseconds, so they have gaps, and can be guessed.
+    pub fn new_id(&self) -> u64 {
+        unsafe { (self.calls().new_id)(self.raw) }
+    }
+
+    /// The number of the command or tick in the log, from 1, without gaps. It is 0 in `init` and `convert`. Timers that
+    /// fire together share a position, so name rows and timers with [`new_id`](Self::new_id).
     pub fn position(&self) -> u64 {
         self.command().position
     }

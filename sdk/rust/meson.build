@@ -8,12 +8,15 @@ crate_files = files(
   'json.rs',
   'key.rs',
   'lib.rs',
+  'list_origins.rs',
   'message.rs',
   'panics.rs',
+  'probe.rs',
   'schema.rs',
   'service.rs',
   'table.rs',
   'testing.rs',
   'unknown_fields.rs',
+  'wire.rs',
 )
 install_data(crate_files, install_dir: shared_directory / 'rust', install_tag: 'devel')

@@ -13,21 +13,65 @@ use std::ops::Deref;
 /// With the feature `prost`, every type that prost generates is a `Message`. For another library, implement this trait.
 pub trait Message: Sized + 'static {
     /// Encode the message. Equal messages must have equal bytes on every replica, so a map must be in key order.
+    ///
+    /// [`from_bytes`](Self::from_bytes) must accept the result. prost writes any depth but reads only 100 levels of
+    /// nested messages, so for a deeper message this function panics, which fails the call.
     fn to_bytes(&self) -> Vec<u8>;
 
     /// Decode a message, or reject with `INVALID_ARGUMENT`.
     fn from_bytes(bytes: &[u8]) -> Result<Self>;
+
+    /// Encode a message that is not stored, such as a response, or one that is checked separately.
+    #[doc(hidden)]
+    fn to_unchecked_bytes(&self) -> Vec<u8> {
+        self.to_bytes()
+    }
+
+    /// Check that an encoded message can be decoded. The error continues a sentence about the message.
+    #[doc(hidden)]
+    fn check_readable(bytes: &[u8]) -> std::result::Result<(), String> {
+        Self::from_bytes(bytes)
+            .map(drop)
+            .map_err(|refusal| unreadable::<Self>(refusal.why()))
+    }
 }
+
+fn unreadable<M>(cause: &str) -> String {
+    format!("could not be read again as {}: {cause}", std::any::type_name::<M>())
+}
+
+/// The levels of nested messages that prost reads, unless its feature `no-recursion-limit` is on.
+#[cfg(feature = "prost")]
+const PROST_LEVELS_MAX: usize = 100;
 
 #[cfg(feature = "prost")]
 impl<M: prost::Message + Default + 'static> Message for M {
+    #[track_caller]
     fn to_bytes(&self) -> Vec<u8> {
-        self.encode_to_vec()
+        let bytes = self.encode_to_vec();
+        if let Err(cause) = Self::check_readable(&bytes) {
+            panic!("the message {cause}");
+        }
+        bytes
     }
 
     // The text is fixed, so that a reply does not depend on the release of prost.
     fn from_bytes(bytes: &[u8]) -> Result<Self> {
         Self::decode(bytes).map_err(|_| Refusal::new(status::INVALID_ARGUMENT, "the message is malformed"))
+    }
+
+    fn to_unchecked_bytes(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+
+    // The types that prost generates hold no invalid string and lack no required field, so only the depth matters.
+    fn check_readable(bytes: &[u8]) -> std::result::Result<(), String> {
+        if crate::wire::may_nest(bytes, PROST_LEVELS_MAX + 1) && Self::decode(bytes).is_err() {
+            return Err(unreadable::<Self>(&format!(
+                "it has more than {PROST_LEVELS_MAX} levels of nested messages"
+            )));
+        }
+        Ok(())
     }
 }
 
@@ -38,7 +82,7 @@ pub const fn command<Request: Message, Response: Message>(
 ) -> Method {
     let run: Run = |function, state, request| {
         let handler = unsafe { transmute::<fn(), fn(&State, Request) -> Result<Response>>(function) };
-        state.reply(handler(state, read_request(request)?)?.to_bytes())
+        state.reply(handler(state, read_request(request)?)?.to_unchecked_bytes())
     };
     typed(path, ffi::LOCKSTEP_METHOD_COMMAND, handler as *const (), run)
 }
@@ -72,7 +116,7 @@ pub const fn query<Request: Message, Response: Message>(
 ) -> Method {
     let run: Run = |function, state, request| {
         let handler = unsafe { transmute::<fn(), fn(&View, Request) -> Result<Response>>(function) };
-        state.reply(handler(state, read_request(request)?)?.to_bytes())
+        state.reply(handler(state, read_request(request)?)?.to_unchecked_bytes())
     };
     typed(path, ffi::LOCKSTEP_METHOD_QUERY, handler as *const (), run)
 }
@@ -105,7 +149,7 @@ impl<Response> Deref for Stream<Response> {
 impl<Response: Message> Stream<Response> {
     /// Send a response.
     pub fn send(&self, response: &Response) {
-        self.0.send(response.to_bytes());
+        self.0.send(response.to_unchecked_bytes());
     }
 }
 

@@ -105,20 +105,67 @@ impl<Row: Message> Table<Row> {
         unsafe { (view.table_calls().get)(view.raw, &self.name.table_spec(), lend(id.as_ref()), ptr::null_mut()) }
     }
 
-    /// Insert or replace a row, and update its indexes. Fails for an empty id, or a duplicate in a unique index.
+    /// Store a row that you have read and changed, or a new one, and maintain its indexes.
     ///
-    /// The stored fields that `Row` does not declare are kept. To remove them, too, delete the row first.
-    pub fn put(&self, state: &State, id: impl AsRef<[u8]>, row: &Row) -> Result {
-        let table = self.name.table_spec();
-        let bytes = row.to_bytes();
-        let stored = self.stored(state, id.as_ref());
-        let merged = stored.and_then(|stored| unknown_fields::keep::<Row>(stored, &bytes));
-        let bytes = merged.unwrap_or(bytes);
+    /// The stored fields that `Row` does not declare are kept at any depth, so a rollback does not erase what a newer
+    /// version has stored. They stay with their nested message until you set it to `None`, and with their map entry or
+    /// list element until you remove it. An element that you change is recognized by its first field and its first
+    /// string, if those are unchanged and no other element has the same. Otherwise it counts as a new element.
+    ///
+    /// Fails like [`replace`](Self::replace).
+    #[track_caller]
+    pub fn update(&self, state: &State, id: impl AsRef<[u8]>, row: &Row) -> Result {
+        let id = id.as_ref();
+        let bytes = self.encode(state, id, row)?;
+        self.write(
+            state,
+            id,
+            row,
+            &unknown_fields::keep::<Row>(self.stored(state, id), bytes),
+        )
+    }
 
+    /// Store a row, keep nothing of the old one, and maintain the indexes. Use this for a row that you have built anew,
+    /// for example to erase personal data.
+    ///
+    /// Fails for an empty id, for a row that could not be read again, and for a duplicate in a unique index. While a
+    /// unique index is being built, a write that adds a key to it fails with the code 1019, and can be tried again. A
+    /// timer or an answer waits for the index instead.
+    #[track_caller]
+    pub fn replace(&self, state: &State, id: impl AsRef<[u8]>, row: &Row) -> Result {
+        let id = id.as_ref();
+        self.write(state, id, row, &self.encode(state, id, row)?)
+    }
+
+    /// Insert or replace a row, and maintain its indexes. The stored fields that `Row` does not declare are kept, except
+    /// within a nested message or a list that has changed.
+    #[deprecated(
+        note = "use `update()` to change a row and keep its unknown fields, or `replace()` to keep nothing of the old row"
+    )]
+    #[track_caller]
+    pub fn put(&self, state: &State, id: impl AsRef<[u8]>, row: &Row) -> Result {
+        let id = id.as_ref();
+        let bytes = self.encode(state, id, row)?;
+        self.write(
+            state,
+            id,
+            row,
+            &unknown_fields::keep_shallow::<Row>(self.stored(state, id), bytes),
+        )
+    }
+
+    #[track_caller]
+    fn encode(&self, state: &State, id: &[u8], row: &Row) -> Result<Vec<u8>> {
+        state.encode(row, || self.name.describe_row(id))
+    }
+
+    /// The runtime trusts that `bytes` decode to `row`.
+    fn write(&self, state: &State, id: &[u8], row: &Row, bytes: &[u8]) -> Result {
+        let table = self.name.table_spec();
         let decoded: &dyn Any = row; // as in schema.rs
         let decoded = ptr::addr_of!(decoded).cast();
 
-        require(unsafe { (state.table_calls().put)(state.raw, &table, lend(id.as_ref()), lend(&bytes), decoded) })
+        require(unsafe { (state.table_calls().put)(state.raw, &table, lend(id), lend(bytes), decoded) })
     }
 
     /// Delete a row, and return whether it existed.
@@ -126,15 +173,24 @@ impl<Row: Message> Table<Row> {
         unsafe { (state.table_calls().remove)(state.raw, &self.name.table_spec(), lend(id.as_ref())) }
     }
 
-    /// Whether an index is built. Until then, reading it rejects the call with `FAILED_PRECONDITION`.
+    /// Whether an index is built. Until then, reading it rejects a query with `FAILED_PRECONDITION`, and a command
+    /// with the code 1019. A timer or an answer waits.
     pub fn is_ready(&self, view: &View, index: &Index<Row>) -> bool {
         unsafe { (view.table_calls().is_ready)(view.raw, &self.name.table_spec(), &index.name.index_spec()) }
     }
 
-    /// The first row whose key begins with these parts, such as the only one in a unique index.
+    /// The first row whose key begins with these parts, such as the only one in a unique index. A key without parts
+    /// matches only a row whose key has none either.
     #[track_caller]
     pub fn find(&self, view: &View, index: &Index<Row>, key: Key) -> Result<Option<Row>> {
-        let mut scan = self.scan_index(view, index).prefix(key);
+        // As a prefix, the empty key would match every row. The lowest key with a part comes directly after it.
+        let all = self.scan_index(view, index);
+        let mut scan = if key.0.is_empty() {
+            all.before(crate::key!(i64::MIN))
+        } else {
+            all.prefix(key)
+        };
+
         scan.open(&[])?;
         Ok(scan.next().map(|(_, row)| row))
     }
@@ -153,7 +209,10 @@ impl<Row: Message> Table<Row> {
 /// An iterator over ids with their rows, such as `USERS.scan_index(view, &BY_TEAM).prefix(key!("db")).rev()`.
 ///
 /// Like [`Pairs`](crate::Pairs), it lets the loop write, counts in logarithmic time, and ends early if the call has
-/// failed or is interrupted. Setting a bound or the direction starts it again.
+/// failed or is interrupted. Setting a bound or the direction starts it again. An empty bound sets no limit.
+///
+/// Unlike `Pairs`, a scan finds no row that its call has created since the scan began, and no row again because the
+/// call has moved it. To work through rows that the loop itself adds, start a new scan for each.
 #[must_use = "an iterator does nothing unless it is consumed"]
 pub struct Scan<'call, Row, Order> {
     view: &'call View,
@@ -185,7 +244,7 @@ impl Bound<ByKey> for &Key {}
 pub struct RowPage<Row> {
     /// The rows, in the order of the scan.
     pub rows: Vec<Row>,
-    /// Empty on the last page.
+    /// Empty on the last page. The token is opaque, so it reveals no key or id to a client.
     pub next_page_token: String,
 }
 
@@ -353,11 +412,15 @@ impl Name {
         match Row::from_bytes(bytes) {
             Ok(row) => row,
             Err(_) => panic!(
-                "the row {}/{} is not a valid {}",
-                String::from_utf8_lossy(&self.0).trim_end_matches('\0'),
-                id.escape_ascii(),
+                "{} is not a valid {}",
+                self.describe_row(id),
                 std::any::type_name::<Row>()
             ),
         }
+    }
+
+    fn describe_row(&self, id: &[u8]) -> String {
+        let table = String::from_utf8_lossy(&self.0);
+        format!("the row {}/{}", table.trim_end_matches('\0'), id.escape_ascii())
     }
 }

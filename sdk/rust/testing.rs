@@ -92,7 +92,7 @@ impl TestMachine {
     /// Run the first step of a streaming query, and return its responses.
     #[track_caller]
     pub fn stream<Response: Message>(&mut self, method: &str, request: &impl Message) -> Result<Vec<Response>> {
-        let call = self.request(&format!("{method} {}", hex(&request.to_bytes())))?;
+        let call = self.request(&format!("{method} {}", hex(&request.to_unchecked_bytes())))?;
 
         let mut responses = Vec::new();
         for encoded in call.list("encoded_responses") {

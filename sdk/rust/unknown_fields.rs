@@ -1,65 +1,173 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Keeps the fields of a row that its message does not declare. prost drops them, so after a rollback each update would
-//! erase what the newer version has stored.
+//! Keeps the fields of a stored message that its type does not declare. prost drops them, so after a rollback each
+//! update would erase what the newer version has stored.
+//!
+//! A merge compares three encodings: `stored` is in the map, `known` is the same without the unknown fields, and `new`
+//! is the update. Where `known` equals `new`, nothing was changed, and the stored bytes remain.
 
+use crate::list_origins;
+use crate::probe::{Probe, Reencode};
+use crate::wire::{self, Fields, Record, Tag};
 use crate::Message;
 use std::collections::BTreeMap;
 
-/// The records of a message, with their tags, by field number.
-type Fields = BTreeMap<u64, Vec<u8>>;
+const MAP_KEY: u64 = 1;
+const MAP_VALUE: Tag = Tag {
+    number: 2,
+    wire_type: wire::DELIMITED,
+};
 
-/// Return `new` with the stored bytes of each field that the update has not changed. That includes the unknown fields,
-/// and those within an unchanged message. Returns `None` if `new` should be written as it is.
-pub(crate) fn keep<Row: Message>(stored: &[u8], new: &[u8]) -> Option<Vec<u8>> {
-    let known = reencode::<Row>(stored)?;
+type Merge = fn(&Probe, stored: &[u8], known: &[u8], new: &[u8]) -> Option<Vec<u8>>;
+
+/// Return `new` with the unknown fields of `stored`, at any depth. An unreadable message has nothing to keep.
+pub(crate) fn keep<M: Message>(stored: Option<&[u8]>, new: Vec<u8>) -> Vec<u8> {
+    try_merge(reencode::<M>, merge_message, stored, &new).unwrap_or(new)
+}
+
+/// Like [`keep`], but a changed field loses the unknown fields within it. This is what `Table::put` does.
+pub(crate) fn keep_shallow<M: Message>(stored: Option<&[u8]>, new: Vec<u8>) -> Vec<u8> {
+    try_merge(reencode::<M>, merge_shallow, stored, &new).unwrap_or(new)
+}
+
+/// Returns `None` if `new` should be written as it is.
+fn try_merge(reencode: Reencode, merge: Merge, stored: Option<&[u8]>, new: &[u8]) -> Option<Vec<u8>> {
+    let stored = stored?;
+    let known = reencode(stored)?;
     if known == stored {
         return None;
     }
 
-    let known = split(&known)?;
-    let mut fields = split(new)?;
-    for (number, records) in split(stored)? {
-        if fields.get(&number) == known.get(&number) {
-            fields.insert(number, records);
+    // The result must be readable, and a kept field must not change what this version reads.
+    let merged = merge(&Probe::Row(reencode), stored, &known, new)?;
+    (reencode(&merged)? == new).then_some(merged)
+}
+
+fn reencode<M: Message>(bytes: &[u8]) -> Option<Vec<u8>> {
+    M::from_bytes(bytes).ok().map(|message| message.to_unchecked_bytes())
+}
+
+fn merge_shallow(_: &Probe, stored: &[u8], known: &[u8], new: &[u8]) -> Option<Vec<u8>> {
+    let known = Fields::parse(known)?;
+    let mut fields = Fields::parse(new)?;
+
+    for (number, records) in Fields::parse(stored)?.0 {
+        if wire::are_equal(fields.get(number), known.get(number)) {
+            fields.0.insert(number, records);
+        }
+    }
+    Some(fields.0.values().flat_map(|records| wire::join(records)).collect())
+}
+
+fn merge_message(message: &Probe, stored: &[u8], known: &[u8], new: &[u8]) -> Option<Vec<u8>> {
+    if stored == known {
+        return Some(new.to_vec());
+    }
+    if new == known {
+        return Some(stored.to_vec());
+    }
+
+    let mut merged = Vec::with_capacity(stored.len().max(new.len()));
+    let stored = Fields::parse(stored)?;
+    let known = Fields::parse(known)?;
+    let new = Fields::parse(new)?;
+
+    // The last member of a oneof wins, so the unknown fields come first. A member that has lost in this way is also
+    // missing from `known`, but it is not unknown, and must not return when the oneof is cleared.
+    for (&number, records) in &stored.0 {
+        if known.get(number).is_empty() && new.get(number).is_empty() && message.ignores(records) {
+            merged.extend(wire::join(records));
         }
     }
 
-    // A kept field must not change what this version reads, as a second member of a oneof would.
-    let merged: Vec<u8> = fields.into_values().flatten().collect();
-    (reencode::<Row>(&merged)? == new).then_some(merged)
-}
-
-fn reencode<Row: Message>(bytes: &[u8]) -> Option<Vec<u8>> {
-    Row::from_bytes(bytes).ok().map(|row| row.to_bytes())
-}
-
-/// Fails for a truncated message, and for the groups of proto2.
-fn split(mut rest: &[u8]) -> Option<Fields> {
-    let mut fields = Fields::new();
-
-    while !rest.is_empty() {
-        let record = rest;
-        let tag = take_varint(&mut rest)?;
-        let size = match tag & 7 {
-            0 => take_varint(&mut rest).and(Some(0))?,
-            1 => 8,
-            2 => usize::try_from(take_varint(&mut rest)?).ok()?,
-            5 => 4,
-            _ => return None,
-        };
-        rest = rest.get(size..)?;
-
-        let record = &record[..record.len() - rest.len()];
-        fields.entry(tag >> 3).or_default().extend_from_slice(record);
+    for (&number, records) in &new.0 {
+        merged.extend(merge_field(message, stored.get(number), known.get(number), records)?);
     }
-    Some(fields)
+    Some(merged)
 }
 
-fn take_varint(rest: &mut &[u8]) -> Option<u64> {
-    let size = 1 + rest.iter().take(10).position(|byte| byte & 0x80 == 0)?;
-    let (bytes, after) = rest.split_at(size);
-    *rest = after;
+/// `new` has at least one record.
+fn merge_field(message: &Probe, stored: &[Record], known: &[Record], new: &[Record]) -> Option<Vec<u8>> {
+    let tag = new[0].tag;
+    if known.is_empty() || stored.is_empty() || wire::are_equal(stored, known) {
+        return Some(wire::join(new));
+    }
+    if wire::are_equal(new, known) {
+        return Some(wire::join(stored));
+    }
+    if !message.is_message(tag) {
+        return Some(wire::join(new));
+    }
 
-    let digits = bytes.iter().rev().map(|byte| u64::from(byte & 0x7f));
-    digits.reduce(|value, digit| value << 7 | digit)
+    let nested = Probe::Nested(message, tag);
+    if message.is_list(tag) {
+        return merge_list(&nested, stored, known, new);
+    }
+
+    let sample = known.iter().chain(new).find(|record| !record.payload.is_empty());
+    if message.is_map(*sample?) {
+        return merge_map(&nested, stored, known, new);
+    }
+
+    let merged = merge_message(&nested, &join_payloads(stored), known[0].payload, new[0].payload)?;
+    Some(tag.record(&merged))
+}
+
+fn merge_list(element: &Probe, stored: &[Record], known: &[Record], new: &[Record]) -> Option<Vec<u8>> {
+    if stored.len() != known.len() {
+        return None;
+    }
+
+    let mut merged = Vec::new();
+    for (record, origin) in new.iter().zip(list_origins::find(element, stored, known, new)?) {
+        match origin {
+            Some(at) => {
+                let payload = merge_message(element, stored[at].payload, known[at].payload, record.payload)?;
+                merged.extend(record.tag.record(&payload));
+            }
+            None => merged.extend_from_slice(record.bytes),
+        }
+    }
+    Some(merged)
+}
+
+/// An entry is a message with a key and a value, and may omit either if it is the default.
+fn merge_map(entry: &Probe, stored: &[Record], known: &[Record], new: &[Record]) -> Option<Vec<u8>> {
+    if !entry.is_message(MAP_VALUE) {
+        return Some(wire::join(new));
+    }
+
+    let value = Probe::Nested(entry, MAP_VALUE);
+    let stored: BTreeMap<_, _> = stored.iter().map(parse_entry).collect::<Option<_>>()?;
+    let known: BTreeMap<_, _> = known.iter().map(parse_entry).collect::<Option<_>>()?;
+
+    let mut merged = Vec::new();
+    for record in new {
+        let (key, new_value) = parse_entry(record)?;
+        match (stored.get(key), known.get(key)) {
+            (Some(stored_value), Some(known_value)) if stored_value != known_value => {
+                let payload = merge_message(&value, stored_value, known_value, &new_value)?;
+                merged.extend(record.tag.record(&[key, &MAP_VALUE.record(&payload)].concat()));
+            }
+            _ => merged.extend_from_slice(record.bytes),
+        }
+    }
+    Some(merged)
+}
+
+/// The record of an entry's key, which is empty for the default key; and the message that is its value.
+fn parse_entry<'bytes>(entry: &Record<'bytes>) -> Option<(&'bytes [u8], Vec<u8>)> {
+    let is_default = |key: &&Record| match key.tag.wire_type {
+        wire::DELIMITED => key.payload.is_empty(),
+        _ => key.payload.iter().all(|&byte| byte == 0),
+    };
+
+    let fields = Fields::parse(entry.payload)?;
+    let key = fields.get(MAP_KEY).last().filter(|key| !is_default(key));
+    let value = join_payloads(fields.get(MAP_VALUE.number));
+    Some((key.map_or(&[], |key| key.bytes), value))
+}
+
+/// A message that occurs several times is read like the concatenation of its occurrences.
+fn join_payloads(records: &[Record]) -> Vec<u8> {
+    Vec::from_iter(records.iter().map(|record| record.payload)).concat()
 }

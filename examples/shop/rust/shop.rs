@@ -18,7 +18,7 @@ fn restock(state: &State, request: RestockRequest) -> Result<Item> {
     item.received += u64::from(request.quantity);
     item.available += u64::from(request.quantity);
 
-    ITEMS.put(state, &request.sku, &item)?;
+    ITEMS.update(state, &request.sku, &item)?;
     Ok(item)
 }
 
@@ -33,7 +33,7 @@ fn place_order(state: &State, request: PlaceOrderRequest) -> Result<Order> {
     let mut item = ITEMS.get(state, &request.sku).unwrap_or_default();
     let left = item.available.checked_sub(request.quantity.into());
     item.available = left.ok_or(Refusal::new(FAILED_PRECONDITION, "out of stock"))?;
-    ITEMS.put(state, &request.sku, &item)?;
+    ITEMS.update(state, &request.sku, &item)?;
 
     let order = Order {
         id: request.id,
@@ -45,7 +45,7 @@ fn place_order(state: &State, request: PlaceOrderRequest) -> Result<Order> {
 
     const TIME_TO_PAY_NS: u64 = 15 * 60 * 1_000_000_000;
     state.set_timer(&order.id, state.time_ns() + TIME_TO_PAY_NS, "");
-    ORDERS.put(state, &order.id, &order)?;
+    ORDERS.replace(state, &order.id, &order)?;
     Ok(order)
 }
 
@@ -83,11 +83,11 @@ fn invariant(view: &View) -> Result {
 fn on_timer(state: &State, id: &[u8], _bytes: &[u8]) -> Result {
     let mut order = ORDERS.get(state, id).expect("a timer has an order");
     order.set_status(Status::Expired);
-    ORDERS.put(state, id, &order)?;
+    ORDERS.update(state, id, &order)?;
 
     let mut item = ITEMS.get(state, &order.sku).expect("an order has an item");
     item.available += u64::from(order.quantity);
-    ITEMS.put(state, &order.sku, &item)
+    ITEMS.update(state, &order.sku, &item)
 }
 
 fn pay(state: &State, request: OrderRequest) -> Result<Order> {
@@ -100,7 +100,7 @@ fn pay(state: &State, request: OrderRequest) -> Result<Order> {
     state.job("shipping", &order.id);
 
     order.set_status(Status::Paid);
-    ORDERS.put(state, &order.id, &order)?;
+    ORDERS.update(state, &order.id, &order)?;
     Ok(order)
 }
 
@@ -113,7 +113,7 @@ fn on_answer(state: &State, job: &Job, tracking: &[u8]) -> Result {
     let mut order = ORDERS.get(state, job.request).expect("a job has an order");
     order.set_status(Status::Shipped);
     order.tracking = String::from_utf8_lossy(tracking).into();
-    ORDERS.put(state, job.request, &order)
+    ORDERS.update(state, job.request, &order)
 }
 
 fn list_orders(view: &View, request: ListOrdersRequest) -> Result<OrderList> {

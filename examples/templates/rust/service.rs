@@ -30,7 +30,8 @@ fn read_account(view: &View, name: String) -> AccountBalance {
 }
 
 fn write_account(state: &State, account: AccountBalance) -> Result<AccountBalance> {
-    ACCOUNTS.put(state, &account.name, &account)?;
+    // After a rollback, update() keeps the fields that a newer version has stored. replace() would erase them.
+    ACCOUNTS.update(state, &account.name, &account)?;
     state.emit(format!("account/{}", account.name), ""); // wakes the streams that wait for this account
     Ok(account)
 }
@@ -60,7 +61,7 @@ fn withdraw(state: &State, request: WithdrawRequest) -> Result<AccountBalance> {
     account.cents -= request.cents;
 
     // The log time is the same on every replica, unlike the system's clock.
-    let timer = format!("payout/{}", state.position());
+    let timer = format!("payout/{}", state.new_id());
     state.set_timer(timer, state.time_ns() + PAYOUT_DELAY_NS, request.to_bytes());
     write_account(state, account)
 }

@@ -50,7 +50,7 @@ impl Message for Other {
 }
 
 fn add(state: &State, note: Note) -> Result<Note> {
-    NOTES.put(state, note.word(0).unwrap(), &note)?;
+    NOTES.replace(state, note.word(0).unwrap(), &note)?;
     Ok(note)
 }
 
@@ -92,9 +92,9 @@ fn apply(state: &State, command: &[u8]) -> Result {
 
     match command {
         b"delete a" => return write!(state, "{} {}", NOTES.delete(state, "a"), NOTES.contains(state, "a")),
-        b"ignore" => _ = NOTES.put(state, "z", &Note("z 9".into())),
+        b"ignore" => _ = NOTES.replace(state, "z", &Note("z 9".into())),
         b"read other" => _ = OTHERS.get(state, "a"),
-        b"write other" => OTHERS.put(state, "a", &Other)?,
+        b"write other" => OTHERS.replace(state, "a", &Other)?,
         b"break" => state.put("broken", ""),
         b"crash" => std::process::abort(),
         b"chatter" => (2..1_500).for_each(|number| {
