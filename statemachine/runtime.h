@@ -171,6 +171,10 @@ struct lockstep_runtime {
      * dry run repeats this after restore() until the check is complete, and applies no command meanwhile. Returns 0,
      * or a negative error that rejects the upgrade. */
     int (*check_rows)(void *machine, struct runtime_check *check);
+
+    /* Since 0.7. If check_rows() is complete and yet rejects the upgrade, its only reason is that so many rows cannot be
+     * decoded. The node may then let the upgrade pass, if the active version cannot decode them either. */
+    uint64_t (*unreadable_rows)(void *machine);
 };
 
 #define RUNTIME_NO_METHOD                                                                                              \

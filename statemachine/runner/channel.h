@@ -62,6 +62,8 @@ struct runner_setup {
 
     bool restores;       /* the inbox begins with a snapshot; otherwise the state is empty and entry 1 comes first */
     bool converts;       /* another version wrote the snapshot, so the hash of its state cannot be checked */
+    bool is_restart;     /* see struct lockstep_reader */
+    bool is_substitute;  /* see struct lockstep_host */
     char written_by[64]; /* the text of the version that wrote the snapshot */
     /* The snapshot already contains the first entry's commands before this position; 0 = none of them. */
     log_position first_position;
@@ -190,6 +192,7 @@ struct channel_board {
     char linkage_warning[256];      /* in a dry run: from linkage_describe(), set before RUNNER_STARTED */
     _Atomic uint64_t restore_ns;    /* how long the snapshot took to restore; set before RUNNER_STARTED */
     _Atomic uint64_t checked_rows, check_total; /* the progress of setup.checks_work */
+    _Atomic uint64_t unreadable_rows;           /* that the complete check could not decode; check_warning names one */
     char check_warning[384];
     char fork_failure[192];
     char restore_warning[384], restore_risk[384]; /* from lockstep_reader.warn(); set before RUNNER_STARTED */

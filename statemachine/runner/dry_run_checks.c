@@ -7,6 +7,16 @@
 
 #include "statemachine/runner/internal.h"
 
+/* Whether the check has failed only for rows that cannot be decoded, and the node will decide what that means. */
+static bool runner_reports_unreadable_rows(struct runner *runner)
+{
+    if (!runner->setup.is_examined || !runner->check.is_complete || !LOCKSTEP_HAS(runner->runtime, unreadable_rows))
+        return false;
+
+    board_set(&runner->board->unreadable_rows, runner->runtime->unreadable_rows(runner->machine));
+    return true;
+}
+
 /* Let the runtime check the next rows, and return whether any remain (BG5). Each step is a call of its own, so
  * neither the call timeout nor the memory limit depends on the number of rows. */
 static bool runner_check_rows(struct runner *runner)
@@ -18,7 +28,7 @@ static bool runner_check_rows(struct runner *runner)
     if (runner->runtime->check_rows != NULL) {
         runner_enter(runner, CALL_RESTORE);
         const int rc = runner->runtime->check_rows(runner->machine, check);
-        if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, check->text);
+        if (rc != 0 && !runner_reports_unreadable_rows(runner)) runner_stop(runner, CAUSE_RETURNED, rc, check->text);
         runner_enter(runner, CALL_NONE);
     } else {
         check->is_complete = true;

@@ -68,6 +68,11 @@ static int machine_shows_faults(void *context)
     return ((struct runner *)context)->setup.shows_faults;
 }
 
+static int machine_is_substitute(void *context)
+{
+    return ((struct runner *)context)->setup.is_substitute;
+}
+
 static uint64_t machine_key_retention_ns(void *context)
 {
     return sessions_key_retention_ns(((struct runner *)context)->sessions);
@@ -943,7 +948,8 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
                                               .bootstrap_ns = machine_bootstrap_ns,
                                               .query_nonce = machine_query_nonce,
                                               .shows_faults = machine_shows_faults,
-                                              .key_retention_ns = machine_key_retention_ns};
+                                              .key_retention_ns = machine_key_retention_ns,
+                                              .is_substitute = machine_is_substitute};
     runner_profile_open(runner);
 
     int rc = sessions_open(&runner->setup.sessions, XXH3_64bits(constants->secret, sizeof constants->secret),

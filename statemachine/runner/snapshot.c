@@ -980,7 +980,8 @@ void runner_restore(struct runner *runner)
                                           .explain = source_explain,
                                           .tries_upgrade = runner->setup.tries_upgrade && runner->setup.converts,
                                           .checks_pending_work = runner->setup.checks_work,
-                                          .warn = runner->setup.is_examined ? source_warn : NULL},
+                                          .warn = runner->setup.is_examined ? source_warn : NULL,
+                                          .is_restart = runner->setup.is_restart},
                             .runner = runner};
 
     const char *why = "";

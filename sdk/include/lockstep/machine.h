@@ -262,6 +262,10 @@ struct lockstep_host {
     /* Since 0.6. For a runtime that keeps idempotency keys itself: how long the cluster guarantees a client's own key.
      * All replicas see a change at the same command. 0 = the cluster has no such setting. */
     uint64_t (*key_retention_ns)(void *context);
+
+    /* Since 0.7. Not 0 if this file runs in place of another one, with --substitute-for. Only for a runtime that
+     * records which file has written the state. */
+    int (*is_substitute)(void *context);
 };
 
 /* 128 bits that stand for the whole state. Equal states must have equal hashes on every host; different states
@@ -301,6 +305,10 @@ struct lockstep_reader {
      * something before the upgrade changes anything. The text is copied; a later one of the same kind replaces it.
      * needs_confirmation  not 0: data is at risk, so even a script has to confirm the upgrade */
     void (*warn)(struct lockstep_reader *reader, const char *text, int needs_confirmation);
+
+    /* Since 0.7; check `size`. Not 0 if the restore is no upgrade or rollback. This file may still differ from the one
+     * that wrote the bytes, because either may be a substitute. */
+    uint64_t is_restart;
 };
 
 struct lockstep_service; /* lockstep/service.h */

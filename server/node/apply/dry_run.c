@@ -11,7 +11,8 @@
  * the active version on the leader only. At most two of these children exist at a time.
  *
  *   running machine ─> [original] ─> candidate ─> reader
- *                                              └> [way_back]
+ *                                              ├> [way_back]
+ *                                              └> [control]    only if the candidate cannot read some rows
  *
  * For a plain state machine, the child that has verified the snapshot has the place of `original`, on every member. So
  * the running machine takes one snapshot at most. */
@@ -41,6 +42,7 @@ struct node_dry_run {
     struct child *replay;     /* runs the current version from the log, in place of the running machine */
     struct child *original;   /* runs the current version, and keeps the state that `candidate` has converted */
     struct child *way_back;   /* runs the current version, and restores a snapshot that `candidate` writes */
+    struct child *control;    /* the same, to find out whether the current version can read all rows */
     enum dry_run_phase phase; /* of the started candidate */
     bool changes_state;       /* a managed state has another hash after the conversion */
     char original_why[NODE_WHY_BYTES_MAX]; /* why `original` has failed; "" = it has not */
@@ -67,6 +69,7 @@ struct machine_version node_dry_run_version(const struct apply *apply)
 
 static void dry_run_close_children(struct apply *apply)
 {
+    node_child_close(apply, &apply->dry_run->control);
     node_child_close(apply, &apply->dry_run->way_back);
     node_child_close(apply, &apply->dry_run->reader);
     node_child_close(apply, &apply->dry_run->candidate);
@@ -407,6 +410,19 @@ static bool dry_run_checks_rows(const struct child *child)
     return child_runs(child) && child->plan.checks_work && (child->channel.board->flags & RUNNER_CHECKED) == 0;
 }
 
+/* The active version, with the candidate's state. */
+static struct child_plan dry_run_rollback_plan(struct apply *apply, bool checks_work)
+{
+    return (struct child_plan){.source = CHILD_FROM_PARENT,
+                               .parent = apply->dry_run->candidate,
+                               .is_dry_run = true,
+                               .runs_candidate = true,
+                               .candidate = *node_version_file(apply, &node_record(apply)->active),
+                               .checks_work = checks_work,
+                               .is_examined = true,
+                               .is_rollback = true};
+}
+
 /* Lets the active version take the candidate's state, as in a rollback. Returns whether the result is known. */
 static bool dry_run_has_tried_way_back(struct apply *apply)
 {
@@ -421,14 +437,7 @@ static bool dry_run_has_tried_way_back(struct apply *apply)
     }
 
     /* The active version can use its own work and rows, unless the conversion has changed them. */
-    const struct child_plan plan = {.source = CHILD_FROM_PARENT,
-                                    .parent = t->candidate,
-                                    .is_dry_run = true,
-                                    .runs_candidate = true,
-                                    .candidate = *node_version_file(apply, active),
-                                    .checks_work = t->scope.checks_work && t->changes_state,
-                                    .is_examined = true,
-                                    .is_rollback = true};
+    const struct child_plan plan = dry_run_rollback_plan(apply, t->scope.checks_work && t->changes_state);
     if (t->way_back == NULL) t->way_back = node_child_open(apply, &plan);
 
     if (child_has_ended(t->way_back)) {
@@ -457,7 +466,8 @@ static bool dry_run_has_checked_rows(struct apply *apply)
     const struct channel_board *board = candidate->channel.board;
     struct dry_run_details *details = &apply->dry_run->details;
     const bool is_done = !dry_run_checks_rows(candidate);
-    const bool reads_rows = !is_done || details->is_counting || dry_run_checks_rows(apply->dry_run->way_back);
+    const bool reads_rows = !is_done || details->is_counting || dry_run_checks_rows(apply->dry_run->way_back) ||
+                            dry_run_checks_rows(apply->dry_run->control);
 
     details->switch_pause_ns = candidate->spool_ns + board->restore_ns;
     details->pause_ns = apply->dry_run->paused_ns + details->switch_pause_ns;
@@ -470,6 +480,32 @@ static bool dry_run_has_checked_rows(struct apply *apply)
     const size_t warning_bytes = strnlen(board->check_warning, sizeof board->check_warning);
     text_printable(details->warning, sizeof details->warning, board->check_warning, warning_bytes);
     return true;
+}
+
+/* Rows that the candidate cannot read fail the dry run, unless the active version cannot read them either. The upgrade
+ * may then be their repair. Returns whether the dry run may pass now. */
+static bool dry_run_tolerates_unreadable_rows(struct apply *apply)
+{
+    struct node_dry_run *t = apply->dry_run;
+    const uint64_t count = t->candidate->channel.board->unreadable_rows;
+    if (count == 0) return true;
+
+    const struct child_plan plan = dry_run_rollback_plan(apply, true);
+    if (t->control == NULL) t->control = node_child_open(apply, &plan);
+
+    if (!child_has_ended(t->control)) {
+        if (!child_runs(t->control) || dry_run_checks_rows(t->control)) return false;
+        if (t->control->channel.board->unreadable_rows >= count) return true;
+    } else if (child_is_blamed(t->control)) {
+        /* A runtime of 0.6 does not count such rows, but fails at the first one. */
+        DRY_RUN_NOTE(t->details.risks, "the new version cannot read every row: %s; the active version fails too: %s",
+                     t->details.warning, t->control->why);
+        t->details.warning[0] = 0;
+        return true;
+    }
+
+    dry_run_fail(apply, "", t->details.warning);
+    return false;
 }
 
 static void dry_run_pass(struct apply *apply)
@@ -508,7 +544,8 @@ static void dry_run_advance(struct apply *apply)
     }
 
     t->details.is_going_back = t->phase == DRY_RUN_GOES_BACK;
-    if (dry_run_has_checked_rows(apply) && t->phase == DRY_RUN_AWAITS_ROWS) dry_run_pass(apply);
+    if (!dry_run_has_checked_rows(apply) || t->phase != DRY_RUN_AWAITS_ROWS) return;
+    if (dry_run_tolerates_unreadable_rows(apply)) dry_run_pass(apply);
 }
 
 /* A fault of `original` does not block the upgrade, which may be the fix. The dry run then continues without that child,
@@ -582,6 +619,7 @@ void node_dry_run_step(struct apply *apply)
     if (child_has_ended(t->candidate)) dry_run_child_ended(apply, t->candidate);
     if (child_has_ended(t->reader)) dry_run_child_ended(apply, t->reader);
     if (t->way_back != NULL && t->way_back->fault.cause == CAUSE_OUTDATED) dry_run_close_children(apply);
+    if (t->control != NULL && t->control->fault.cause == CAUSE_OUTDATED) dry_run_close_children(apply);
 
     const struct child *successor = t->original != NULL ? t->original : t->active;
     if (t->candidate != NULL) successor = t->candidate;

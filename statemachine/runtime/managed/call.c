@@ -485,6 +485,7 @@ struct lockstep_state *managed_call_begin(struct managed_call *call, const struc
     call->is_open = true;
     call->may_change = may_change;
     call->has_jobs = false;
+    call->scanned_tables = 0;
 
     call->progress_left =
         PROGRESS_CHANGES_PER_PAIR * (call->totals[MANAGED_PAIRS]->count + call->totals[MANAGED_ROWS]->count);

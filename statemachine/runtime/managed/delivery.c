@@ -252,8 +252,22 @@ void managed_tick(struct managed *managed, bool follows_skip)
 {
     if (managed->rewinds.count > 0) managed_rewind_step(managed);
 
+    const struct search before = managed->counts.search;
     managed->tick_first_change = managed->call.change_count;
+    indexes_begin_tick(managed);
     background_tick(&managed->background, follows_skip);
+
+    const struct search *search = &managed->counts.search;
+    if (search->ticks_left != 0)
+        system_row_write(&managed->background, MANAGED_ROW_SEARCH, slice_of(""), search, sizeof *search);
+    else if (before.ticks_left != 0)
+        system_row_remove(&managed->background, MANAGED_ROW_SEARCH, slice_of(""));
+}
+
+void managed_search_restore(struct managed *managed)
+{
+    struct search *search = &managed->counts.search;
+    (void)system_row_read(&managed->background, MANAGED_ROW_SEARCH, slice_of(""), search, sizeof *search);
 }
 
 /* --- jobs --- */

@@ -28,6 +28,7 @@ enum {
     MANAGED_ROW_INDEX,   /* the phase of an index (tables/catalog.c) */
     MANAGED_ROW_ENTRY,   /* not a row: an entry of an index (tables/entries.c) */
     MANAGED_ROW_LAST_ID, /* the only row has the last result of lockstep_new_id() (ids.c) */
+    MANAGED_ROW_SEARCH,  /* the only row has the struct search of a running search for work that crashes (BG1) */
 };
 
 /* The `owner` of a job says what the version that added the job would do with its answer. */
@@ -54,6 +55,7 @@ struct managed_call {
     /* 0; or lockstep's own result, which overrides the author's: a code of enum lockstep_refusal, or
      * LOCKSTEP_ENOMEM. */
     int failure;
+    uint64_t scanned_tables; /* a bit for each table of the schema, once this call may meet its own writes there */
     uint64_t progress_left;  /* how many more changes count as progress */
     uint64_t change_count;   /* since the start; a change counts once more for each KiB */
     uint64_t written_bytes;  /* by this call (MS17) */
@@ -229,6 +231,7 @@ void managed_check_quota(struct managed *managed, uint64_t before_bytes, enum ma
 
 extern const struct background_hooks managed_hooks;
 void managed_tick(struct managed *managed, bool follows_skip);
+void managed_search_restore(struct managed *managed); /* read counts.search from a restored map */
 int32_t managed_finish_job(struct managed *managed, const struct pb_finish_request *answer);
 int32_t managed_resend_dead_letter(struct managed *managed, uint64_t id);
 
@@ -247,8 +250,9 @@ void managed_events_defer(struct managed *managed);
 /* Publish those events as a part of the current command, and remove them. No call may be open. */
 void managed_events_release(struct managed *managed);
 
-/* A member of struct lockstep_runtime. */
+/* Members of struct lockstep_runtime. */
 int managed_check_rows(void *machine, struct runtime_check *ret);
+uint64_t managed_unreadable_rows(void *machine);
 
 /* --- operator.c: the methods of workers and operators (MS8) --- */
 

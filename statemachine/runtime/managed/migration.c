@@ -69,7 +69,7 @@ int managed_check_rows(void *machine, struct runtime_check *ret)
     if (tables_need_check(managed)) return tables_check_rows(managed, ret);
 
     ret->is_complete = managed->definition->check == NULL;
-    if (ret->is_complete) return 0;
+    if (ret->is_complete) return tables_finish_check(managed, ret);
 
     struct lockstep_check check = {
         .size = sizeof check, .cursor = {ret->cursor, ret->cursor_bytes}, .done = ret->done, .total = ret->total};
@@ -95,5 +95,11 @@ int managed_check_rows(void *machine, struct runtime_check *ret)
     ret->is_complete = cursor.count == 0;
     ret->done = check.done;
     ret->total = check.total;
-    return 0;
+    return ret->is_complete ? tables_finish_check(managed, ret) : 0;
+}
+
+uint64_t managed_unreadable_rows(void *machine)
+{
+    const struct managed *managed = machine;
+    return managed->tables.unreadable_rows;
 }

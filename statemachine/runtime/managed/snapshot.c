@@ -17,7 +17,14 @@ struct managed_head {
     uint32_t magic, version;
     uint64_t quota_bytes, time_ns;
     struct map_totals map, rows;
-    struct background_state counts;
+    union {
+        struct background_state counts; /* without a search, which is a system row (MANAGED_ROW_SEARCH) */
+        struct {
+            uint8_t before_search[offsetof(struct background_state, search)];
+            uint64_t lacks_seal; /* not 0: a runtime of 0.6 or earlier has stored a search in these two members */
+            uint64_t index_seal; /* see tables/upgrade.c */
+        };
+    };
     uint64_t checksum; /* of the other members, because the state's hash does not cover time_ns */
 };
 static_assert(sizeof(struct managed_head) == 200, "no padding is written");
@@ -46,9 +53,10 @@ int managed_snapshot_begin(void *machine, void **ret_snapshot)
                                   managed->time_ns,
                                   *managed->call.totals[MANAGED_PAIRS],
                                   *managed->call.totals[MANAGED_ROWS],
-                                  managed->counts,
+                                  {managed->counts},
                                   0};
-    indexes_seal(managed, &head->counts);
+    head->lacks_seal = 0;
+    head->index_seal = indexes_seal(managed);
     head->checksum = managed_head_checksum(head);
     *ret_snapshot = head;
     return 0;
@@ -84,7 +92,13 @@ static int managed_read(struct lockstep_reader *reader, void *to, size_t bytes)
     return 0;
 }
 
-static int managed_read_state(struct managed *managed, struct lockstep_reader *reader)
+static enum index_seal managed_examine_seal(const struct managed *managed, const struct managed_head *head)
+{
+    if (head->lacks_seal != 0) return SEAL_ABSENT;
+    return head->index_seal == indexes_seal(managed) ? SEAL_INTACT : SEAL_BROKEN;
+}
+
+static int managed_read_state(struct managed *managed, struct lockstep_reader *reader, enum index_seal *ret_seal)
 {
     enum { FORMAT_BYTES = offsetof(struct managed_head, quota_bytes) };
     struct managed_head head;
@@ -103,6 +117,8 @@ static int managed_read_state(struct managed *managed, struct lockstep_reader *r
     managed->quota_bytes = head.quota_bytes;
     managed->time_ns = head.time_ns;
     managed->counts = head.counts;
+    managed_search_restore(managed);
+    *ret_seal = managed_examine_seal(managed, &head);
 
     /* The host has already restored the map, which must be the one that this head was written with. */
     if (!managed_totals_equal(managed->call.totals[MANAGED_PAIRS], &head.map) ||
@@ -183,9 +199,12 @@ static int managed_convert_if_needed(struct managed *managed, struct lockstep_re
 }
 
 /* The indexes follow the writes of convert(), so they are adopted before it, and built after it. */
-static int managed_take_over(struct managed *managed, struct lockstep_reader *reader)
+static int managed_take_over(struct managed *managed, struct lockstep_reader *reader, enum index_seal seal)
 {
-    const bool is_adopted = indexes_adopt(managed);
+    const bool is_restart = reader->size > offsetof(struct lockstep_reader, is_restart) && reader->is_restart != 0;
+    indexes_schedule(managed);
+
+    const bool is_adopted = !is_restart && indexes_adopt(managed, seal);
     if (managed->call.failure < 0) return managed->call.failure;
 
     const int rc = managed_convert_if_needed(managed, reader);
@@ -195,9 +214,10 @@ static int managed_take_over(struct managed *managed, struct lockstep_reader *re
 int managed_restore(void *machine, struct lockstep_reader *reader)
 {
     struct managed *managed = machine;
-    int rc = managed_read_state(managed, reader);
+    enum index_seal seal = SEAL_ABSENT;
+    int rc = managed_read_state(managed, reader, &seal);
     if (rc == 0) managed_rewind_restore(managed);
-    if (rc == 0) rc = managed_take_over(managed, reader);
+    if (rc == 0) rc = managed_take_over(managed, reader, seal);
     if (rc != 0) return rc;
 
     managed->has_deferred_events = managed_rows_count(managed, MANAGED_ROW_EVENTS) > 0;

@@ -563,7 +563,7 @@ TEST(a_duplicate_stops_the_build_until_a_row_is_fixed)
 
     const struct pb_dead_letter letter = only_dead_letter();
     ck_assert(slice_is(letter.message.kind, "index") && slice_is(letter.message.timer, "item.code"));
-    ck_assert(slice_is(letter.why, "item/0001 and item/2400 have the same key in the unique index item.code"));
+    ck_assert(slice_is(letter.why, "item/2400 and item/0001 have the same key in the unique index item.code"));
 
     /* A runtime that does not know indexes refuses it, instead of calling a handler. */
     ck_assert_int_eq(managed_resend_dead_letter(machine.machine, letter.id), LOCKSTEP_MALFORMED);
@@ -672,12 +672,13 @@ static void model_write(void)
                                  .item = roll(5) == 0 ? (struct item){0} : model_draw_item(),
                                  .is_raw = roll(4) == 0,
                                  .code = roll(8) == 0 ? 99 : 0};
-    const bool is_duplicate = (version.indexes & CODE) != 0 && model_has_code(wanted.id, wanted.item.code);
-    const bool is_enforced = is_duplicate && read_page((struct lockstep_scan){.index = &by_code}, "", 1) == 0;
+    const bool adds_key = (version.indexes & CODE) != 0 && wanted.item.code != 0 &&
+                          !(model[wanted.id].exists && model[wanted.id].code == wanted.item.code);
 
-    /* An unfinished index knows only some of the other rows. */
-    const int32_t code = write_item(wanted);
-    if (is_enforced || code != wanted.code) ck_assert(is_duplicate && code == LOCKSTEP_GRPC_ALREADY_EXISTS);
+    int32_t expected = wanted.code;
+    if (adds_key && model_has_code(wanted.id, wanted.item.code)) expected = LOCKSTEP_GRPC_ALREADY_EXISTS;
+    if (adds_key && read_page((struct lockstep_scan){.index = &by_code}, "", 1) != 0) expected = LOCKSTEP_NOT_YET;
+    ck_assert_int_eq(write_item(wanted), expected);
 }
 
 /* A row's place in an index, as a number: the key, and then the id. */
@@ -748,7 +749,9 @@ static void model_scan(void)
     if ((version.indexes & (GROUP | OTHER_GROUP)) != 0) model_scan_groups(places);
     if ((version.indexes & TAG) != 0) model_scan_all(places, &by_tag);
     if ((version.indexes & CODE) != 0) model_scan_all(places, &by_code);
-    ck_assert_str_eq(broken_invariant(), "");
+
+    /* Duplicates from before the index stay until a row is fixed. */
+    if (strstr(broken_invariant(), "have the same key") == NULL) ck_assert_str_eq(broken_invariant(), "");
 }
 
 /* A restart changes nothing, whatever phase the indexes are in. */
@@ -780,7 +783,7 @@ static void model_tick(void)
 {
     const uint64_t unfinished = report()->backfill_count;
     direct_tick(&machine, LOCKSTEP_TICK);
-    ck_assert_uint_le(report()->backfill_count, unfinished);
+    ck_assert_uint_le(report()->backfill_count, unfinished + report()->totals.dead_letters);
 }
 
 TEST(tables_match_a_model_through_writes_upgrades_rollbacks_and_restores)

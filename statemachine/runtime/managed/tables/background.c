@@ -2,7 +2,8 @@
 /* background.c - runs the steps of unfinished indexes in ticks, stops one that fails, and reports their progress.
  *
  * A step is one more kind of work for background_tick(), which thus also finds an index function that crashes (BG1).
- * It comes after the due timers, and a tick makes only one, so that commands take turns with it.
+ * A tick begins with one step. If no timer is due, that is all, so that commands take turns with the steps. Otherwise a
+ * build gets a further step after every few timers, which may themselves be waiting for its index.
  *
  * No timer drives the steps, because an older runtime would deliver it to the author after a rollback. For the same
  * reason, the dead letter of an index is stored as a truncated answer, which no runtime resends.
@@ -13,6 +14,10 @@
 #include <xxhash.h>
 
 #include "statemachine/runtime/managed/tables/internal.h"
+
+/* Replicas cannot agree on durations, so the share of a build is a number of timers. A step counts against the tick's
+ * budget of changes, so ticks stay as short as without a build. */
+enum { TIMERS_PER_STEP = 32 };
 
 /* --- dead letters --- */
 
@@ -38,10 +43,7 @@ static void index_stop(struct managed *managed, const struct index *index, const
     const char *end = pb_write(managed->written + 1, &letter);
     dead_letters_keep(&managed->background, slice_between(managed->written, end), managed->command->position);
 
-    /* An index that cannot be verified must not be read. */
     struct index_record record = catalog_load(managed, index);
-    if (record.state.phase == INDEX_VERIFYING) record = (struct index_record){.state.phase = INDEX_CLEARING};
-
     record.state.dead_letter = managed->counts.last_dead_letter;
     catalog_store(managed, index, &record);
 }
@@ -73,27 +75,34 @@ static uint64_t index_due_ns(const struct managed *managed, const struct index_s
     return waits ? state->waits_since_ns + BACKGROUND_RETRY_NS : 0;
 }
 
-/* Choose the index for the next step, and update tables.due_ns. A verification comes last, because its index can be
- * read meanwhile. */
-static bool indexes_choose(struct managed *managed, struct index *ret)
+/* An index that can be read is in no hurry. */
+enum index_urgency { URGENCY_NONE, URGENCY_LOW, URGENCY_HIGH };
+
+/* Choose the index for the next step, and update the summary of the catalog. */
+static enum index_urgency indexes_choose(struct managed *managed, struct index *ret)
 {
     struct table_engine *engine = &managed->tables;
-    bool is_found = false;
-    bool is_urgent = false;
-    if (engine->due_ns == NEVER) return false;
+    enum index_urgency highest = URGENCY_NONE;
+    if (engine->due_ns == NEVER) return highest;
 
     engine->due_ns = NEVER;
+    engine->has_unfinished = false;
+    engine->has_sweep = false;
+
     for (struct index index = {0}; catalog_next(managed, &index);) {
         const struct index_state state = catalog_load(managed, &index).state;
         const uint64_t due_ns = index_due_ns(managed, &state);
         engine->due_ns = MIN(engine->due_ns, due_ns);
-        if (due_ns > managed->time_ns || is_urgent || (is_found && state.phase == INDEX_VERIFYING)) continue;
+        engine->has_unfinished |= state.phase != INDEX_READY;
+        engine->has_sweep |= state.phase == INDEX_SWEEPING;
+
+        const enum index_urgency urgency = index_is_readable(&state) ? URGENCY_LOW : URGENCY_HIGH;
+        if (due_ns > managed->time_ns || urgency <= highest) continue;
 
         *ret = index;
-        is_found = true;
-        is_urgent = state.phase != INDEX_VERIFYING;
+        highest = urgency;
     }
-    return is_found;
+    return highest;
 }
 
 void indexes_schedule(struct managed *managed)
@@ -107,13 +116,23 @@ static uint64_t index_mark(const struct index *index)
     return XXH3_64bits(index->prefix, index->prefix_bytes);
 }
 
-/* Whether the next work is a step. The suspect of a search must run, even if a timer has become due since. */
+void indexes_begin_tick(struct managed *managed)
+{
+    managed->tables.tick = (struct tick_share){0};
+}
+
+/* Whether the next work is a step. In a search, each tick does one piece of work, so steps and timers alternate. */
 static bool indexes_come_next(struct managed *managed, struct index *ret)
 {
-    if (!indexes_choose(managed, ret) || managed->call.failure < 0) return false;
-    if (managed->tables.stepped_position == managed->command->position) return false;
+    const struct tick_share *tick = &managed->tables.tick;
+    const enum index_urgency urgency = indexes_choose(managed, ret);
+    if (urgency == URGENCY_NONE || managed->call.failure < 0) return false;
+    if (tick->has_stepped) return urgency == URGENCY_HIGH && tick->other_work >= TIMERS_PER_STEP;
 
-    return managed->counts.search.suspect == index_mark(ret) || !managed_hooks.find_work(&managed->background, NULL);
+    /* A timer that is the suspect of a search must run first. */
+    uint64_t mark;
+    const struct search *search = &managed->counts.search;
+    return search->ticks_left == 0 || !managed_hooks.find_work(&managed->background, &mark) || mark != search->suspect;
 }
 
 bool indexes_find_work(struct background *b, uint64_t *ret_mark)
@@ -128,6 +147,7 @@ bool indexes_find_work(struct background *b, uint64_t *ret_mark)
 static void index_advance(struct managed *managed, const struct index *index)
 {
     const struct lockstep_host *host = managed->call.interface.host;
+    const bool is_verified = catalog_load(managed, index).state.phase == INDEX_VERIFYING;
     char why[WHY_BYTES];
 
     lockstep_name_call(&managed->call.interface, "index");
@@ -140,9 +160,9 @@ static void index_advance(struct managed *managed, const struct index *index)
         catalog_store(managed, index, &record);
     } else if (result > 0) {
         index_stop(managed, index, why);
-    } else if (result == 0 && why[0] != 0) {
+    } else if (result == 0 && is_verified && why[0] != 0) {
         char line[WHY_BYTES];
-        reason_format(line, "the index %s differs from its rows, and is rebuilt", index_name(index));
+        reason_format(line, "the index %s differs from its rows, and is repaired", index_name(index));
         host->log(host->context, line);
     }
 }
@@ -152,11 +172,12 @@ void indexes_do_work(struct background *b, bool is_blamed)
     struct managed *managed = managed_of(b);
     struct index index;
     if (!indexes_come_next(managed, &index)) {
+        managed->tables.tick.other_work++;
         managed_hooks.do_work(b, is_blamed);
         return;
     }
 
-    managed->tables.stepped_position = managed->command->position;
+    managed->tables.tick = (struct tick_share){.has_stepped = true};
     if (is_blamed)
         index_stop(managed, &index, "this index broke the machine; see `lockstep machine skip --list`");
     else
@@ -175,14 +196,14 @@ static struct application_backfill index_progress(const struct managed *managed,
         struct lockstep_range entries = index_entries(index);
         entries.key = record->cursor;
 
-        const uint64_t done = record->state.entry_count;
+        const uint64_t done = record->state.removed_entries;
         return (struct application_backfill){.done = done, .total = done + map->count(map, MANAGED_ROWS, &entries)};
     }
 
     char buffer[TABLE_PREFIX_BYTES_MAX + 1];
     struct lockstep_range rows = table_rows(index->table, buffer);
     const uint64_t total = map->count(map, MANAGED_PAIRS, &rows);
-    rows.key = record->cursor;
+    if (record->state.phase != INDEX_SWEEPING) rows.key = record->cursor;
     return (struct application_backfill){.done = total - map->count(map, MANAGED_PAIRS, &rows), .total = total};
 }
 
@@ -197,13 +218,14 @@ void indexes_report(struct managed *managed, struct application *ret)
 {
     for (struct index index = {0}; ret->backfill_count < APPLICATION_BACKFILLS_MAX && catalog_next(managed, &index);) {
         const struct index_record record = catalog_load(managed, &index);
-        if (index_is_readable(&record.state)) continue;
+        const bool is_stopped = index_is_stopped(managed, &record.state);
+        if (index_is_readable(&record.state) && !is_stopped) continue;
 
         struct application_backfill *backfill = &ret->backfills[ret->backfill_count++];
         *backfill = index_progress(managed, &index, &record);
         index_name_backfill(&index, backfill->name);
 
-        if (index_is_stopped(managed, &record.state))
+        if (is_stopped)
             backfill->is_stopped = BACKFILL_FAILED;
         else if (record.state.waits_since_ns != 0)
             backfill->is_stopped = BACKFILL_NEEDS_SPACE;

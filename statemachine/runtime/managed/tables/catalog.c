@@ -34,7 +34,11 @@ void catalog_store(struct managed *managed, const struct index *index, const str
 void catalog_begin_phase(struct managed *managed, const struct index *index, enum index_phase phase)
 {
     catalog_store(managed, index, &(struct index_record){.state.phase = phase});
-    if (phase != INDEX_READY) managed->tables.due_ns = 0;
+    if (phase == INDEX_READY) return;
+
+    managed->tables.due_ns = 0;
+    managed->tables.has_unfinished = true;
+    managed->tables.has_sweep |= phase == INDEX_SWEEPING;
 }
 
 void catalog_remove(struct managed *managed, const struct index *index)
@@ -56,6 +60,19 @@ bool catalog_next(const struct managed *managed, struct index *index)
         *index = index_named(managed->tables.schema, name);
     } while (!slice_is(name, index_name(index)));
     return true;
+}
+
+bool index_is_complete(const struct managed *managed, const struct index *index)
+{
+    if (!managed->tables.has_unfinished) return true;
+
+    const struct index_record record = catalog_load(managed, index);
+    return index_is_readable(&record.state);
+}
+
+bool index_is_swept(const struct managed *managed, const struct index *index)
+{
+    return managed->tables.has_sweep && catalog_load(managed, index).state.phase == INDEX_SWEEPING;
 }
 
 bool index_is_stopped(const struct managed *managed, const struct index_state *state)

@@ -2,8 +2,10 @@
 /* check.c - decodes every row and compares it with its indexes, for the dry run and for the kit's invariant.
  * An unfinished index has nothing to compare, so only its function is tried. No command runs during a pass.
  * Thread: the state machine thread. */
+#include <inttypes.h>
 #include <stdio.h>
 
+#include "base/text.h"
 #include "statemachine/runtime/managed/tables/internal.h"
 
 enum { CHECK_ROWS_PER_STEP = 1000 };
@@ -20,6 +22,7 @@ struct check_step {
     struct managed *managed;
     struct table_pass *pass;
     uint64_t rows_left;
+    bool is_dry_run;
     char why[WHY_BYTES];
 };
 
@@ -30,9 +33,16 @@ static void check_load_table(const struct check_step *step, struct checked_table
 
     for (size_t i = 0; i < ret->index_count; i++) {
         ret->indexes[i] = index_of(ret->table, ret->table->indexes[i]);
-        const struct index_record record = catalog_load(step->managed, &ret->indexes[i]);
-        ret->is_readable[i] = index_is_readable(&record.state);
+        ret->is_readable[i] = index_is_complete(step->managed, &ret->indexes[i]);
     }
+}
+
+/* The running version may be unable to read the row, too. Only the node can tell, so the dry run's pass continues. */
+static void check_count_unreadable(const struct check_step *step)
+{
+    struct table_engine *engine = &step->managed->tables;
+    step->pass->has_unreadable_row = true;
+    if (engine->unreadable_rows++ == 0) memcpy(engine->first_unreadable, step->why, sizeof step->why);
 }
 
 static bool check_row(struct check_step *step, const struct checked_table *checked, struct lockstep_range pair)
@@ -42,10 +52,16 @@ static bool check_row(struct check_step *step, const struct checked_table *check
     row_decode(managed, checked->table, pair, NULL, &row);
 
     bool is_correct = row_is_valid(&row, step->why);
+    if (!is_correct && step->is_dry_run) {
+        check_count_unreadable(step);
+        return true;
+    }
+
     for (size_t i = 0; i < checked->index_count && is_correct; i++) {
         const struct index *index = &checked->indexes[i];
         if (checked->is_readable[i])
-            is_correct = entries_verify(managed, index, &row, &step->pass->entry_counts[i], step->why);
+            is_correct =
+                entries_verify(managed, index, &row, &step->pass->entry_counts[i], step->why) == ENTRIES_CORRECT;
         else
             is_correct = entries_compute(managed, index, &row, &managed->tables.after, step->why) == 0;
     }
@@ -76,10 +92,12 @@ static bool check_table(struct check_step *step)
         return true;
     }
 
-    for (size_t i = 0; i < checked.index_count; i++)
-        if (checked.is_readable[i] &&
-            !entries_verify_count(step->managed, &checked.indexes[i], pass->entry_counts[i], step->why))
-            return false;
+    for (size_t i = 0; i < checked.index_count; i++) {
+        const struct index *index = &checked.indexes[i];
+        const bool may_have_more = pass->has_unreadable_row || index_is_swept(step->managed, index);
+        if (!checked.is_readable[i] || may_have_more) continue;
+        if (!entries_verify_count(step->managed, index, pass->entry_counts[i], step->why)) return false;
+    }
 
     *pass = (struct table_pass){.table = pass->table + 1};
     return true;
@@ -122,10 +140,11 @@ static uint64_t check_count_rows(const struct managed *managed)
 int tables_check_rows(struct managed *managed, struct runtime_check *ret)
 {
     struct managed_call *call = &managed->call;
-    struct check_step step = {.managed = managed, .pass = &managed->tables.pass, .rows_left = CHECK_ROWS_PER_STEP};
+    struct check_step step = {
+        .managed = managed, .pass = &managed->tables.pass, .rows_left = CHECK_ROWS_PER_STEP, .is_dry_run = true};
     if (ret->done == 0) ret->total = check_count_rows(managed);
 
-    /* The upgrade itself may have found a difference, and has then begun to rebuild that index. */
+    /* The upgrade itself may have found a difference, and has then begun to repair that index. */
     (void)managed_call_begin(call, NULL, false);
     if (managed->tables.finding[0] != 0) managed_call_refuse(call, LOCKSTEP_FAULTED, "%s", managed->tables.finding);
 
@@ -139,4 +158,15 @@ int tables_check_rows(struct managed *managed, struct runtime_check *ret)
 
     snprintf(ret->text, sizeof ret->text, "%.*s", (int)call->reply_bytes, call->reply);
     return result < 0 ? result : LOCKSTEP_EINVAL;
+}
+
+int tables_finish_check(const struct managed *managed, struct runtime_check *ret)
+{
+    const struct table_engine *engine = &managed->tables;
+    if (engine->unreadable_rows == 0) return 0;
+
+    snprintf(ret->text, sizeof ret->text, "%s", engine->first_unreadable);
+    if (engine->unreadable_rows > 1)
+        text_append(ret->text, sizeof ret->text, " (%" PRIu64 " rows cannot be read)", engine->unreadable_rows);
+    return LOCKSTEP_EINVAL;
 }

@@ -40,12 +40,13 @@ void table_engine_open(struct managed *managed)
     engine->due_ns = NEVER;
     entry_list_open(&engine->before);
     entry_list_open(&engine->after);
+    entry_list_open(&engine->probe);
 
-    /* A state machine without indexes keeps the direct writes. */
+    /* A state machine without tables keeps the direct writes. */
     engine->map_calls = managed->call.interface.calls;
     engine->calls = *engine->map_calls;
     engine->calls.tables = &table_calls;
-    if (engine->has_indexes) {
+    if (engine->table_count > 0) {
         engine->calls.put = table_put_pair;
         engine->calls.remove = table_remove_pair;
     }
@@ -61,6 +62,7 @@ void table_engine_open(struct managed *managed)
 
 void table_engine_close(struct managed *managed)
 {
+    entry_list_close(&managed->tables.probe);
     entry_list_close(&managed->tables.after);
     entry_list_close(&managed->tables.before);
 }

@@ -187,14 +187,34 @@ void entry_put(struct managed *managed, struct lockstep_bytes entry, const struc
     managed_call_put(&managed->call, MANAGED_ROWS, entry, (struct lockstep_bytes){&id_bytes, sizeof id_bytes});
 }
 
-bool entry_has_duplicate(const struct managed *managed, const struct index *index, struct lockstep_bytes entry,
+bool entry_is_stale(struct managed *managed, const struct index *index, const struct lockstep_range *pair)
+{
+    struct entry_list *list = &managed->tables.probe;
+    list->count = 0;
+
+    char buffer[LOCKSTEP_STATE_KEY_BYTES_MAX];
+    struct lockstep_range stored = {.key = table_key(index->table, entry_id(pair), buffer)};
+    if (stored.key.count > 0) stored.value = managed->call.map->get(managed->call.map, MANAGED_PAIRS, stored.key);
+    if (stored.value.at == NULL) return true;
+
+    char why[WHY_BYTES];
+    struct decoded_row row;
+    row_decode(managed, index->table, stored, NULL, &row);
+    const bool is_valid = entries_compute(managed, index, &row, list, why) == 0;
+    row_release(&row);
+
+    if (!is_valid || list->count == 0) return is_valid;
+    return bsearch(&pair->key, list->entries, list->count, sizeof *list->entries, entries_compare) == NULL;
+}
+
+bool entry_has_duplicate(struct managed *managed, const struct index *index, struct lockstep_bytes entry,
                          const struct decoded_row *row, char why[WHY_BYTES])
 {
     struct lockstep_map *map = managed->call.map;
     struct lockstep_range equals = {.prefix = {entry.at, entry.count - row->id.count}};
 
     while (index->spec->is_unique && map->next(map, MANAGED_ROWS, &equals)) {
-        if (entries_compare(&equals.key, &entry) == 0) continue;
+        if (entries_compare(&equals.key, &entry) == 0 || entry_is_stale(managed, index, &equals)) continue;
 
         reason_format(why, "%s/%s and %s have the same key in the unique index %s", row->table->name,
                       bytes_show(entry_id(&equals)).text, bytes_show(row->key).text, index_name(index));
@@ -203,22 +223,24 @@ bool entry_has_duplicate(const struct managed *managed, const struct index *inde
     return false;
 }
 
-bool entries_verify(struct managed *managed, const struct index *index, const struct decoded_row *row, uint64_t *count,
-                    char why[WHY_BYTES])
+enum entries_result entries_verify(struct managed *managed, const struct index *index, const struct decoded_row *row,
+                                   uint64_t *count, char why[WHY_BYTES])
 {
     struct lockstep_map *map = managed->call.map;
     struct entry_list *list = &managed->tables.after;
-    if (entries_compute(managed, index, row, list, why) != 0) return false;
+    if (entries_compute(managed, index, row, list, why) != 0) return ENTRIES_UNKNOWN;
 
     for (size_t i = 0; i < list->count; i++) {
-        if (map->get(map, MANAGED_ROWS, list->entries[i]).at == NULL)
-            return reason_format(why, "the index %s does not match %s; " CHANGED_ADVICE, index_name(index),
-                                 bytes_show(row->key).text);
-        if (entry_has_duplicate(managed, index, list->entries[i], row, why)) return false;
+        if (map->get(map, MANAGED_ROWS, list->entries[i]).at == NULL) {
+            reason_format(why, "the index %s does not match %s; " CHANGED_ADVICE, index_name(index),
+                          bytes_show(row->key).text);
+            return ENTRIES_MISSING;
+        }
+        if (entry_has_duplicate(managed, index, list->entries[i], row, why)) return ENTRIES_DUPLICATE;
     }
 
     *count += list->count;
-    return true;
+    return ENTRIES_CORRECT;
 }
 
 bool entries_verify_count(const struct managed *managed, const struct index *index, uint64_t count, char why[WHY_BYTES])

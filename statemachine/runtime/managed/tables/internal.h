@@ -22,6 +22,12 @@ static inline struct lockstep_bytes bytes_after(struct lockstep_bytes bytes, siz
     return (struct lockstep_bytes){(const char *)bytes.at + skipped, bytes.count - skipped};
 }
 
+/* Memory of the open call that the author never sees, so the kit need not guard it. NULL = the call has failed. */
+static inline void *tables_scratch(struct managed *managed, size_t bytes)
+{
+    return managed->tables.map_calls->scratch(&managed->call.interface, bytes);
+}
+
 /* --- schema.c --- */
 
 /* An index by name. `table` and `spec` are NULL if this version does not declare it. */
@@ -53,6 +59,13 @@ const struct lockstep_table_spec *schema_find_table(const struct lockstep_schema
 const struct lockstep_index_spec *table_find_index(const struct lockstep_table_spec *table,
                                                    const struct lockstep_index_spec *spec);
 
+/* The bit of one of the schema's own tables, for call.scanned_tables. */
+uint64_t schema_table_bit(const struct lockstep_schema *schema, const struct lockstep_table_spec *table);
+
+/* Write TABLE/ID to the buffer. The result is empty if no row can have this id. */
+struct lockstep_bytes table_key(const struct lockstep_table_spec *table, struct lockstep_bytes id,
+                                char buffer[LOCKSTEP_STATE_KEY_BYTES_MAX]);
+
 /* The range of all rows of a table. Its keys lie in `buffer`. */
 struct lockstep_range table_rows(const struct lockstep_table_spec *table, char buffer[TABLE_PREFIX_BYTES_MAX + 1]);
 
@@ -61,12 +74,16 @@ struct lockstep_bytes table_type(const struct lockstep_table_spec *table);
 
 /* --- catalog.c --- */
 
-/* These numbers are part of the state. */
-enum index_phase { INDEX_CLEARING, INDEX_BUILDING, INDEX_VERIFYING, INDEX_READY };
+/* These numbers are part of the state. A runtime that does not know a phase rebuilds the index. */
+enum index_phase { INDEX_CLEARING, INDEX_BUILDING, INDEX_VERIFYING, INDEX_READY, INDEX_SWEEPING };
 
 struct index_state {
     uint64_t phase;
-    uint64_t entry_count;    /* clearing: removed so far. Verifying: what the rows up to the cursor should have */
+    union {
+        uint64_t removed_entries;  /* clearing: so far */
+        uint64_t faulty_rows;      /* building: the duplicates and invalid rows that a unique index has passed */
+        uint64_t expected_entries; /* verifying: what the rows up to the cursor should have */
+    };
     uint64_t waits_since_ns; /* when the quota rejected the last step; 0 = it did not */
     uint64_t dead_letter;    /* the index is stopped while this dead letter exists */
 };
@@ -89,8 +106,14 @@ bool catalog_next(const struct managed *managed, struct index *index);
 
 static inline bool index_is_readable(const struct index_state *state)
 {
-    return state->phase == INDEX_VERIFYING || state->phase == INDEX_READY;
+    return state->phase == INDEX_VERIFYING || state->phase == INDEX_READY || state->phase == INDEX_SWEEPING;
 }
+
+/* Whether the index has an entry for each key of each valid row. */
+bool index_is_complete(const struct managed *managed, const struct index *index);
+
+/* Whether the index may have entries that match no row. */
+bool index_is_swept(const struct managed *managed, const struct index *index);
 
 bool index_is_stopped(const struct managed *managed, const struct index_state *state);
 
@@ -127,13 +150,20 @@ struct lockstep_bytes entry_id(const struct lockstep_range *pair);
 
 void entry_put(struct managed *managed, struct lockstep_bytes entry, const struct decoded_row *row);
 
+/* Whether the row of this pair of an index is gone, or lacks that key. An invalid row keeps its entries. Uses
+ * tables.probe. */
+bool entry_is_stale(struct managed *managed, const struct index *index, const struct lockstep_range *pair);
+
 /* In a unique index, look for another row with the key of this entry. If there is one, name both in `why`. */
-bool entry_has_duplicate(const struct managed *managed, const struct index *index, struct lockstep_bytes entry,
+bool entry_has_duplicate(struct managed *managed, const struct index *index, struct lockstep_bytes entry,
                          const struct decoded_row *row, char why[WHY_BYTES]);
 
-/* Check that the index has the entries of a row, and add their number to *count. false = see `why`. */
-bool entries_verify(struct managed *managed, const struct index *index, const struct decoded_row *row, uint64_t *count,
-                    char why[WHY_BYTES]);
+enum entries_result { ENTRIES_CORRECT, ENTRIES_MISSING, ENTRIES_DUPLICATE, ENTRIES_UNKNOWN };
+
+/* Check that the index has the entries of a row, and add their number to *count. Any other result has its reason in
+ * `why`. The entries are unknown if the row is invalid, or the index function fails. */
+enum entries_result entries_verify(struct managed *managed, const struct index *index, const struct decoded_row *row,
+                                   uint64_t *count, char why[WHY_BYTES]);
 
 /* Check that the index has no further entries. */
 bool entries_verify_count(const struct managed *managed, const struct index *index, uint64_t count,
@@ -155,12 +185,66 @@ bool table_remove(struct lockstep_state *state, const struct lockstep_table_spec
 void table_put_pair(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value);
 bool table_remove_pair(struct lockstep_state *state, struct lockstep_bytes key);
 
+/* Reject the open call, because it needs an index that is incomplete. */
+void index_refuse_incomplete(struct managed_call *call, const struct index *index);
+
 bool table_index_is_ready(struct lockstep_state *state, const struct lockstep_table_spec *table,
                           const struct lockstep_index_spec *spec);
 bool table_scan_open(struct lockstep_state *state, struct lockstep_scan *scan);
 bool table_scan_next(struct lockstep_state *state, struct lockstep_scan *scan);
 uint64_t table_scan_count(struct lockstep_state *state, struct lockstep_scan *scan);
 struct lockstep_bytes table_scan_token(struct lockstep_state *state, struct lockstep_scan *scan);
+
+/* --- own_writes.c. These functions need an open call, and use its scratch memory. --- */
+
+/* What a scan knows about the rows that its call has changed since the scan began. */
+struct own_writes {
+    const struct lockstep_table_spec *table; /* the schema's own */
+    const struct lockstep_index_spec *index; /* likewise; NULL = the scan goes by id */
+    /* Places in the call's list of changes; NULL = the call cannot write. */
+    const struct row_change *const *began, *const *unread;
+    struct row_visits *slots; /* a hash table, by id */
+    size_t capacity, count;
+};
+
+struct own_writes own_writes_begin(struct managed *managed, const struct lockstep_table_spec *table,
+                                   const struct lockstep_index_spec *index);
+
+/* The same scan before its first row. */
+static inline struct own_writes own_writes_restart(const struct own_writes *writes)
+{
+    return (struct own_writes){writes->table, writes->index, writes->began, writes->began, NULL, 0, 0};
+}
+
+/* The id of the row at the scan's position. */
+static inline struct lockstep_bytes own_writes_id(const struct own_writes *writes,
+                                                  const struct lockstep_range *position)
+{
+    return writes->index != NULL ? entry_id(position) : bytes_after(position->key, strlen(writes->table->name) + 1);
+}
+
+/* Whether the call has begun a scan of this table, so that its changes must be recorded. */
+static inline bool own_writes_matter(const struct managed *managed, const struct lockstep_table_spec *table)
+{
+    const uint64_t scanned = managed->call.scanned_tables;
+    return scanned != 0 && (scanned & schema_table_bit(managed->tables.schema, table)) != 0;
+}
+
+/* Record that a row is created, or that its keys change.
+ * index     NULL = the row is created or deleted, and its only key is TABLE/ID
+ * old_keys  the row's keys in the map before the change */
+void own_writes_record(struct managed *managed, const struct lockstep_table_spec *table,
+                       const struct lockstep_index_spec *index, struct lockstep_bytes id, bool is_created,
+                       const struct lockstep_bytes *old_keys, size_t old_count);
+
+/* Take in the changes since the scan's last row. Call this before the position moves. */
+void own_writes_read(struct managed *managed, struct own_writes *writes, const struct lockstep_range *position);
+
+/* The scan has reached a key of this row. Returns whether it must pass over that key. */
+bool own_writes_hide(struct managed *managed, struct own_writes *writes, struct lockstep_bytes id);
+
+/* A copy that can advance independently. */
+struct own_writes own_writes_copy(struct managed *managed, const struct own_writes *writes);
 
 /* --- tokens.c. The results lie in the scratch memory of the open call. --- */
 
@@ -173,8 +257,8 @@ bool token_read(struct lockstep_state *state, struct lockstep_bytes token, struc
 /* --- steps.c --- */
 
 /* Advance an unfinished index by about tables.step_cost, in a call of its own. Returns 0, a negative fault, or a
- * code with the reason in `why`, and then nothing has changed. A verification that finds a difference succeeds, and
- * sets `why`. *cost grows by the work that was done. */
+ * code with the reason in `why`, and then nothing has changed. A step also sets `why` if it succeeds but has found a
+ * difference or a duplicate. *cost grows by the work that was done. */
 int index_step(struct managed *managed, const struct index *index, uint64_t *cost, char why[WHY_BYTES]);
 
 /* --- background.c: members of struct background_hooks --- */

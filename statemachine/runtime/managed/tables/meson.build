@@ -10,6 +10,7 @@ managed_sources += files(
   'entries.c',
   'message_json.c',
   'message_types.c',
+  'own_writes.c',
   'scans.c',
   'schema.c',
   'siv.c',

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* scans.c - scans of a table or an index.
  *
- * Thread: the state machine thread. Rule: TB2 complete-or-rejected. */
+ * Thread: the state machine thread. Rules: TB2 complete-or-rejected; TB5 not-its-own-writes. */
 #include "base/copy.h"
 #include "statemachine/runtime/managed/tables/internal.h"
 
@@ -21,15 +21,29 @@ static struct lockstep_bytes scan_join(struct lockstep_state *state, struct lock
     return (struct lockstep_bytes){joined, head.count + tail.count};
 }
 
-struct lockstep_bytes table_scan_token(struct lockstep_state *state, struct lockstep_scan *scan)
+/* The engine's own part of a scan. A wrapper keeps only scan->position between two rows, so this lies in scratch memory,
+ * and position.prefix points to its last member. */
+struct scan_state {
+    struct own_writes writes;
+    bool has_started;
+    uint8_t prefix[];
+};
+
+static struct scan_state *scan_state_of(const struct lockstep_scan *scan)
 {
-    struct lockstep_map *map = managed_of_state(state)->call.map;
-    if (!table_scan_open(state, scan) || scan->position.key.count == 0) return lockstep_text("");
+    return (struct scan_state *)((uintptr_t)scan->position.prefix.at - offsetof(struct scan_state, prefix));
+}
 
-    struct lockstep_range following = scan->position;
-    if (!map->next(map, scan_keyspace(scan), &following)) return lockstep_text("");
+/* Return the prefix in a new struct scan_state. The result is empty if memory has run out. */
+static struct lockstep_bytes scan_state_make(struct managed *managed, struct own_writes writes,
+                                             struct lockstep_bytes head, struct lockstep_bytes tail)
+{
+    struct scan_state *made = tables_scratch(managed, sizeof *made + head.count + tail.count);
+    if (made == NULL) return lockstep_text("");
 
-    return token_write(state, &scan->position);
+    *made = (struct scan_state){.writes = writes};
+    (void)copy_bytes(copy_bytes(made->prefix, head.at, head.count), tail.at, tail.count);
+    return (struct lockstep_bytes){made->prefix, head.count + tail.count};
 }
 
 /* --- opening --- */
@@ -55,19 +69,19 @@ bool table_index_is_ready(struct lockstep_state *state, const struct lockstep_ta
     table = table_resolve(state, table);
     if (table == NULL || !scan_resolve_index(state, table, spec, &index)) return false;
 
-    const struct index_record record = catalog_load(managed_of_state(state), &index);
-    return index_is_readable(&record.state);
+    return index_is_complete(managed_of_state(state), &index);
 }
 
-/* No client would retry a timer or an answer, so those wait for the index (BG6). */
-static void scan_refuse_unfinished(struct managed_call *call, const struct index *index)
+void index_refuse_incomplete(struct managed_call *call, const struct index *index)
 {
     const struct lockstep_command *command = call->interface.command;
-    const bool is_delivery = call->may_change && command != &call->no_command && command->kind != LOCKSTEP_CALL &&
-                             command->kind != LOCKSTEP_FROM_CLIENT;
+    const bool is_from_client = command->kind == LOCKSTEP_CALL || command->kind == LOCKSTEP_FROM_CLIENT;
 
-    managed_call_refuse(call, is_delivery ? (int)LOCKSTEP_PENDING : (int)LOCKSTEP_GRPC_FAILED_PRECONDITION,
-                        "the index %s is still being built; try again later", index_name(index));
+    /* No client would retry a timer or an answer, so those wait for the index (BG6). */
+    int code = LOCKSTEP_GRPC_FAILED_PRECONDITION;
+    if (call->may_change && command != &call->no_command) code = is_from_client ? LOCKSTEP_NOT_YET : LOCKSTEP_PENDING;
+
+    managed_call_refuse(call, code, "the index %s is still being built; try again later", index_name(index));
 }
 
 static bool scan_allows_key(struct lockstep_state *state, const struct index *index, struct lockstep_bytes key)
@@ -86,8 +100,7 @@ static bool scan_allows_key(struct lockstep_state *state, const struct index *in
 static bool scan_allows_index(struct lockstep_state *state, const struct lockstep_scan *scan, const struct index *index)
 {
     struct managed *managed = managed_of_state(state);
-    const struct index_record record = catalog_load(managed, index);
-    if (!index_is_readable(&record.state)) scan_refuse_unfinished(&managed->call, index);
+    if (!index_is_complete(managed, index)) index_refuse_incomplete(&managed->call, index);
 
     return scan_allows_key(state, index, scan->prefix) && scan_allows_key(state, index, scan->from) &&
            scan_allows_key(state, index, scan->to);
@@ -95,14 +108,15 @@ static bool scan_allows_index(struct lockstep_state *state, const struct lockste
 
 bool table_scan_open(struct lockstep_state *state, struct lockstep_scan *scan)
 {
-    struct managed_call *call = &managed_of_state(state)->call;
+    struct managed *managed = managed_of_state(state);
+    struct managed_call *call = &managed->call;
     if (call->failure != 0 || scan->position.prefix.count > 0) return call->failure == 0;
 
     const struct lockstep_table_spec *table = table_resolve(state, scan->table);
     if (table == NULL) return false;
 
     char buffer[TABLE_PREFIX_BYTES_MAX + 1];
-    struct index index;
+    struct index index = {0};
     struct lockstep_range all = table_rows(table, buffer);
     if (scan->index != NULL) {
         if (!scan_resolve_index(state, table, scan->index, &index) || !scan_allows_index(state, scan, &index))
@@ -110,8 +124,9 @@ bool table_scan_open(struct lockstep_state *state, struct lockstep_scan *scan)
         all = index_entries(&index);
     }
 
+    const struct own_writes writes = own_writes_begin(managed, table, index.spec);
     const struct lockstep_bytes lowest = scan->index != NULL ? lockstep_text("") : (struct lockstep_bytes){"", 1};
-    struct lockstep_range position = {.prefix = scan_join(state, all.prefix, scan->prefix),
+    struct lockstep_range position = {.prefix = scan_state_make(managed, writes, all.prefix, scan->prefix),
                                       .from = scan_join(state, all.prefix, scan->from.count > 0 ? scan->from : lowest),
                                       .reverse = scan->reverse};
     if (scan->to.count > 0) position.to = scan_join(state, all.prefix, scan->to);
@@ -127,30 +142,100 @@ bool table_scan_open(struct lockstep_state *state, struct lockstep_scan *scan)
 
 /* --- reading --- */
 
-bool table_scan_next(struct lockstep_state *state, struct lockstep_scan *scan)
+/* Prepare to advance, and return false if the call has failed. A wrapper may copy an open scan for each loop over it.
+ * Each copy then gets a state of its own at its first row. */
+static bool scan_resume(struct managed *managed, struct lockstep_scan *scan)
 {
-    struct managed_call *call = &managed_of_state(state)->call;
-    struct lockstep_range *position = &scan->position;
-    if (!table_scan_open(state, scan)) return false;
+    if (!table_scan_open(&managed->call.interface, scan)) return false;
 
-    if (scan->index == NULL) {
-        if (!lockstep_next(state, position)) return false;
+    const struct scan_state *shared = scan_state_of(scan);
+    if (shared->writes.unread == NULL) return true;
 
-        scan->id = bytes_after(position->key, strlen(scan->table->name) + 1);
-        scan->row = position->value;
-        return true;
+    if (scan->position.value.at == NULL && shared->has_started) {
+        const struct lockstep_bytes prefix =
+            scan_state_make(managed, own_writes_restart(&shared->writes), scan->position.prefix, lockstep_text(""));
+        if (managed->call.failure != 0) return false;
+        scan->position.prefix = prefix;
     }
 
-    /* Only an index that a verification is about to reject has an entry without a row. */
-    while (managed_call_next(call, MANAGED_ROWS, position)) {
-        scan->id = entry_id(position);
-        if (table_get(state, scan->table, scan->id, &scan->row)) return true;
+    struct scan_state *own = scan_state_of(scan);
+    own->has_started = true;
+    own_writes_read(managed, &own->writes, &scan->position);
+    return managed->call.failure == 0;
+}
+
+static bool scan_may_be_stale(const struct managed *managed, const struct own_writes *writes, struct index *ret_index)
+{
+    if (writes->index == NULL || !managed->tables.has_sweep) return false;
+
+    *ret_index = index_of(writes->table, writes->index);
+    return index_is_swept(managed, ret_index);
+}
+
+/* Advance to the next key that the scan may find, and set *ret_id to its row's id. */
+static bool scan_advance(struct managed *managed, struct own_writes *writes, struct lockstep_range *position,
+                         struct lockstep_bytes *ret_id)
+{
+    struct index index;
+    const bool may_be_stale = scan_may_be_stale(managed, writes, &index);
+
+    while (writes->index != NULL ? managed_call_next(&managed->call, MANAGED_ROWS, position)
+                                 : lockstep_next(&managed->call.interface, position)) {
+        if (may_be_stale && entry_is_stale(managed, &index, position)) continue;
+
+        const struct lockstep_bytes id = own_writes_id(writes, position);
+        if (writes->count > 0 && own_writes_hide(managed, writes, id)) continue;
+
+        *ret_id = id;
+        return true;
+    }
+    return false;
+}
+
+bool table_scan_next(struct lockstep_state *state, struct lockstep_scan *scan)
+{
+    struct managed *managed = managed_of_state(state);
+    if (!scan_resume(managed, scan)) return false;
+
+    struct own_writes *writes = &scan_state_of(scan)->writes;
+    while (scan_advance(managed, writes, &scan->position, &scan->id)) {
+        if (scan->index == NULL) scan->row = scan->position.value;
+
+        /* Only a changed function that was forced on the cluster leaves an entry without a row outside a sweep. */
+        if (scan->index == NULL || table_get(state, writes->table, scan->id, &scan->row)) return true;
     }
     return false;
 }
 
 uint64_t table_scan_count(struct lockstep_state *state, struct lockstep_scan *scan)
 {
-    struct lockstep_map *map = managed_of_state(state)->call.map;
-    return table_scan_open(state, scan) ? map->count(map, scan_keyspace(scan), &scan->position) : 0;
+    struct managed *managed = managed_of_state(state);
+    if (!scan_resume(managed, scan)) return 0;
+
+    struct index index;
+    const struct own_writes *writes = &scan_state_of(scan)->writes;
+    if (writes->count == 0 && !scan_may_be_stale(managed, writes, &index))
+        return managed->call.map->count(managed->call.map, scan_keyspace(scan), &scan->position);
+
+    /* Some keys do not count, so each must be visited. */
+    struct own_writes rest = own_writes_copy(managed, writes);
+    struct lockstep_range position = scan->position;
+    struct lockstep_bytes id;
+    uint64_t count = 0;
+    while (scan_advance(managed, &rest, &position, &id)) count++;
+    return count;
+}
+
+/* The next page is another call, which finds the rows that this one hides. */
+struct lockstep_bytes table_scan_token(struct lockstep_state *state, struct lockstep_scan *scan)
+{
+    struct managed *managed = managed_of_state(state);
+    struct lockstep_map *map = managed->call.map;
+    if (!table_scan_open(state, scan) || scan->position.key.count == 0) return lockstep_text("");
+
+    struct index index;
+    const bool may_be_stale = scan_may_be_stale(managed, &scan_state_of(scan)->writes, &index);
+    for (struct lockstep_range following = scan->position; map->next(map, scan_keyspace(scan), &following);)
+        if (!may_be_stale || !entry_is_stale(managed, &index, &following)) return token_write(state, &scan->position);
+    return lockstep_text("");
 }

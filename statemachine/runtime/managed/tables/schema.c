@@ -83,6 +83,28 @@ struct index index_named(const struct lockstep_schema *schema, struct slice name
     return undeclared;
 }
 
+uint64_t schema_table_bit(const struct lockstep_schema *schema, const struct lockstep_table_spec *table)
+{
+    static_assert(LOCKSTEP_TABLES_MAX <= 64, "each table has a bit");
+
+    size_t number = 0;
+    while (schema->tables[number] != table) number++;
+    return UINT64_C(1) << number;
+}
+
+struct lockstep_bytes table_key(const struct lockstep_table_spec *table, struct lockstep_bytes id,
+                                char buffer[LOCKSTEP_STATE_KEY_BYTES_MAX])
+{
+    char *end = stpcpy(buffer, table->name);
+    *end++ = '/';
+
+    const size_t prefix_bytes = (size_t)(end - buffer);
+    if (id.count == 0 || id.count > LOCKSTEP_STATE_KEY_BYTES_MAX - prefix_bytes) return lockstep_text("");
+
+    memcpy(end, id.at, id.count);
+    return (struct lockstep_bytes){buffer, prefix_bytes + id.count};
+}
+
 struct lockstep_range table_rows(const struct lockstep_table_spec *table, char buffer[TABLE_PREFIX_BYTES_MAX + 1])
 {
     const size_t prefix_bytes = (size_t)(stpcpy(stpcpy(buffer, table->name), "/") - buffer);

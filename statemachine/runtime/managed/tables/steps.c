@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* steps.c - one bounded step of an unfinished index: clearing, building or verifying it.
+/* steps.c - one bounded step of an unfinished index: clearing, building, verifying or sweeping it.
  *
  * Commands run between two steps, and maintain the index in every phase (TB1). So each phase needs only one pass.
  *
@@ -27,7 +27,7 @@ static void index_clear(struct index_run *run)
         if (!managed_call_next(&managed->call, MANAGED_ROWS, &entries)) break;
 
         (void)managed_call_remove(&managed->call, MANAGED_ROWS, entries.key);
-        run->record.state.entry_count++;
+        run->record.state.removed_entries++;
     }
 
     run->record.cursor = entries.key;
@@ -39,26 +39,43 @@ static void index_clear(struct index_run *run)
         catalog_remove(managed, run->index);
 }
 
+/* Writes wait for a unique index, so a build that stopped at a row would prevent that row's repair. It passes the row
+ * instead, and the verification reports it. Any other index stops, and so never lacks a row. */
 static bool index_build_row(struct index_run *run, const struct decoded_row *row)
 {
     struct managed *managed = run->managed;
     struct entry_list *list = &managed->tables.after;
-    int code = entries_compute(managed, run->index, row, list, run->why);
+    char why[WHY_BYTES];
 
-    for (size_t i = 0; i < list->count && code == 0; i++) {
-        if (entry_has_duplicate(managed, run->index, list->entries[i], row, run->why))
-            code = LOCKSTEP_GRPC_ALREADY_EXISTS;
-        else
-            entry_put(managed, list->entries[i], row);
+    const int code = entries_compute(managed, run->index, row, list, why);
+    if (code != 0 && !run->index->spec->is_unique) {
+        managed_call_refuse(&managed->call, code, "%s", why);
+        return false;
     }
 
-    if (code != 0) managed_call_refuse(&managed->call, code, "%s", run->why);
-    return code == 0;
+    bool is_faulty = code != 0;
+    for (size_t i = 0; i < list->count; i++) {
+        is_faulty |= entry_has_duplicate(managed, run->index, list->entries[i], row, run->why);
+        entry_put(managed, list->entries[i], row);
+    }
+
+    run->record.state.faulty_rows += is_faulty ? 1 : 0;
+    return true;
 }
 
+/* A duplicate or an invalid row rejects the step. That stops the verification, and the index stays in service. */
 static bool index_verify_row(struct index_run *run, const struct decoded_row *row)
 {
-    return entries_verify(run->managed, run->index, row, &run->record.state.entry_count, run->why);
+    struct managed *managed = run->managed;
+    const enum entries_result result =
+        entries_verify(managed, run->index, row, &run->record.state.expected_entries, run->why);
+
+    if (result == ENTRIES_DUPLICATE) managed_call_refuse(&managed->call, LOCKSTEP_GRPC_ALREADY_EXISTS, "%s", run->why);
+    if (result == ENTRIES_UNKNOWN) managed_call_refuse(&managed->call, LOCKSTEP_FAULTED, "%s", run->why);
+
+    /* Nobody knows how many more entries are missing, so the index cannot be read or repaired in place. */
+    if (result == ENTRIES_MISSING) catalog_begin_phase(managed, run->index, INDEX_CLEARING);
+    return result == ENTRIES_CORRECT;
 }
 
 enum index_walk { WALK_CONTINUES, WALK_IS_COMPLETE, WALK_HAS_FAILED };
@@ -94,7 +111,8 @@ static void index_build(struct index_run *run)
 {
     const uint64_t before_bytes = managed_usage_bytes(run->managed);
     if (index_walk(run, index_build_row) == WALK_IS_COMPLETE)
-        catalog_begin_phase(run->managed, run->index, INDEX_READY);
+        catalog_begin_phase(run->managed, run->index,
+                            run->record.state.faulty_rows > 0 ? INDEX_VERIFYING : INDEX_READY);
 
     managed_check_quota(run->managed, before_bytes, GROWTH_OF_PROMISED_WORK);
 }
@@ -102,12 +120,34 @@ static void index_build(struct index_run *run)
 /* If each row has its entries, and their number is that of the index, then the index has no others. */
 static void index_verify(struct index_run *run)
 {
-    const enum index_walk walk = index_walk(run, index_verify_row);
-    if (walk == WALK_CONTINUES) return;
+    if (index_walk(run, index_verify_row) != WALK_IS_COMPLETE) return;
 
-    const bool is_correct = walk == WALK_IS_COMPLETE &&
-                            entries_verify_count(run->managed, run->index, run->record.state.entry_count, run->why);
-    catalog_begin_phase(run->managed, run->index, is_correct ? INDEX_READY : INDEX_CLEARING);
+    const bool is_exact = entries_verify_count(run->managed, run->index, run->record.state.expected_entries, run->why);
+    catalog_begin_phase(run->managed, run->index, is_exact ? INDEX_READY : INDEX_SWEEPING);
+}
+
+/* Remove the entries that match no row. A verification may have been interrupted for this, so one follows. */
+static void index_sweep(struct index_run *run)
+{
+    struct managed *managed = run->managed;
+    struct lockstep_range entries = index_entries(run->index);
+    entries.key = run->record.cursor;
+
+    while (run->cost < managed->tables.step_cost) {
+        if (!managed_call_next(&managed->call, MANAGED_ROWS, &entries)) {
+            catalog_begin_phase(managed, run->index, INDEX_VERIFYING);
+            return;
+        }
+
+        if (entry_is_stale(managed, run->index, &entries))
+            (void)managed_call_remove(&managed->call, MANAGED_ROWS, entries.key);
+
+        run->cost += 2 + managed->tables.probe.count;
+        managed_call_progresses(&managed->call);
+    }
+
+    run->record.cursor = entries.key;
+    catalog_store(managed, run->index, &run->record);
 }
 
 static int index_enter_step(void *argument)
@@ -121,6 +161,8 @@ static int index_enter_step(void *argument)
         index_clear(run);
     else if (run->record.state.phase == INDEX_BUILDING)
         index_build(run);
+    else if (run->record.state.phase == INDEX_SWEEPING)
+        index_sweep(run);
     else
         index_verify(run);
     return 0;

@@ -10,6 +10,7 @@
 #include "statemachine/runtime/background/background.h"
 
 struct managed;
+struct row_change;
 
 /* The entries of one row in one index: sorted, and each only once. */
 struct entry_list {
@@ -24,6 +25,7 @@ struct table_pass {
     uint64_t entry_counts[LOCKSTEP_INDEXES_MAX]; /* that the table's rows so far should have */
     size_t cursor_bytes;
     uint8_t cursor[LOCKSTEP_STATE_KEY_BYTES_MAX];
+    bool has_unreadable_row; /* in this table */
 };
 
 /* A part of struct managed. None of this is replicated. */
@@ -36,9 +38,22 @@ struct table_engine {
     const struct lockstep_state_calls *map_calls; /* those of call.c, which know no indexes */
     struct background_hooks hooks;
 
-    uint64_t due_ns;           /* no index has work before this time; NEVER = all are ready */
-    uint64_t stepped_position; /* of the last tick that has made a step */
-    struct entry_list before, after;
+    /* These summarize the catalog. They may overstate, and so only save lookups. */
+    uint64_t due_ns;     /* no index has work before this time; NEVER = each is ready or stopped */
+    bool has_unfinished; /* some index is not ready */
+    bool has_sweep;      /* some index is being swept */
+
+    /* The current tick. */
+    struct tick_share {
+        bool has_stepped;
+        unsigned other_work; /* timers and answers since the tick began, or since its last step */
+    } tick;
+
+    /* The open call, if call.scanned_tables is not 0. */
+    const struct row_change *first_change, **next_change; /* the list of its changes, and the end of that list */
+    bool has_reported_hidden_row;                         /* in any call so far */
+
+    struct entry_list before, after, probe;
     const void *decoded; /* the row that lockstep_table_put() is passing to lockstep_put(); otherwise NULL */
 
     /* During tables_browse(). */
@@ -48,6 +63,8 @@ struct table_engine {
     /* For the dry run. */
     char finding[WHY_BYTES]; /* what the steps during the upgrade have found; "" = nothing */
     struct table_pass pass;
+    uint64_t unreadable_rows;
+    char first_unreadable[WHY_BYTES];
 };
 
 /* --- schema.c --- */
@@ -66,17 +83,21 @@ void table_engine_close(struct managed *managed);
 
 /* --- upgrade.c --- */
 
-/* Record in the counts of a snapshot that the indexes match its pairs. */
-void indexes_seal(const struct managed *managed, struct background_state *counts);
+/* What a snapshot must store, so that a restore notices changes by a runtime without indexes. */
+uint64_t indexes_seal(const struct managed *managed);
+
+enum index_seal { SEAL_INTACT, SEAL_BROKEN, SEAL_ABSENT };
 
 /* Adapt the catalog to the schema, unless this build has written the state. Returns whether it has done so, in which
  * case indexes_settle() must follow. convert() may run in between. */
-bool indexes_adopt(struct managed *managed);
+bool indexes_adopt(struct managed *managed, enum index_seal seal);
 
 /* Make the first steps of each index, which is all that a small table needs. Returns 0, or a negative fault. */
 int indexes_settle(struct managed *managed);
 
 /* --- background.c --- */
+
+void indexes_begin_tick(struct managed *managed);
 
 /* If the dead letter has stopped an index, continue that index, set *ret_code as for any request, and return true. */
 bool indexes_resend(struct managed *managed, uint64_t id, int32_t *ret_code);
@@ -84,7 +105,7 @@ bool indexes_resend(struct managed *managed, uint64_t id, int32_t *ret_code);
 /* Add the unfinished indexes to the backfills. */
 void indexes_report(struct managed *managed, struct application *ret);
 
-/* Compute tables.due_ns from the catalog, for example because a dead letter is gone. */
+/* Summarize the catalog in `tables` again, for example because a dead letter is gone. */
 void indexes_schedule(struct managed *managed);
 
 /* --- check.c --- */
@@ -97,6 +118,10 @@ bool tables_need_check(const struct managed *managed);
 
 /* Compare the next rows, as check_rows() of struct lockstep_runtime does. */
 int tables_check_rows(struct managed *managed, struct runtime_check *ret);
+
+/* End the dry run's check, whose other parts have passed. Returns 0; or an error, with its text in ret->text, if some
+ * rows cannot be decoded. */
+int tables_finish_check(const struct managed *managed, struct runtime_check *ret);
 
 /* --- browse.c --- */
 

@@ -2,11 +2,11 @@
 /* upgrade.c - decides what happens to each index when another build of the plugin takes over the state.
  *
  * restore() runs at a restart as well as at an upgrade, and a restart must change nothing. The version text cannot tell
- * the two apart, because an author may leave it unchanged. So the catalog names the build that has last adopted it.
+ * the two apart, because an author may leave it unchanged, and a node of 0.6 does not say which it is. So the catalog
+ * names the build that has last adopted it.
  *
  * A runtime from before 0.6 changes rows without their indexes, and keeps the catalog as it is. So a snapshot has a
- * *seal*, which is derived from the hash of the pairs. Such a runtime copies the seal without updating it. The format
- * has no free member that old runtimes accept, so the seal borrows search.suspect, which is unused outside a search.
+ * *seal*, which is derived from the hash of the pairs. Such a runtime copies the seal without updating it.
  *
  * Thread: the state machine thread. Rule: TB3 verified-or-rebuilt. */
 #include <xxhash.h>
@@ -33,30 +33,16 @@ static uint64_t writer_of(const struct managed *managed)
             writer = writer_hash_text(index_name(&index), writer + (index.spec->is_unique ? 1 : 0));
         }
     }
-    return writer;
+
+    /* Other replicas may have the writer that a substitute replaces. All must adopt the indexes when the substitute
+     * becomes a version of its own. */
+    const struct lockstep_host *host = managed->call.interface.host;
+    return LOCKSTEP_HAS(host, is_substitute) && host->is_substitute(host->context) ? ~writer : writer;
 }
 
-static uint64_t seal_of(const struct managed *managed)
+uint64_t indexes_seal(const struct managed *managed)
 {
-    return ~managed->call.totals[MANAGED_PAIRS]->hash;
-}
-
-void indexes_seal(const struct managed *managed, struct background_state *counts)
-{
-    if (counts->search.ticks_left == 0 && managed_rows_count(managed, MANAGED_ROW_INDEX) > 0)
-        counts->search.suspect = seal_of(managed);
-}
-
-/* Remove the seal from the restored counts, and return whether the indexes have followed every write. A snapshot from
- * the time of a search has no seal, and is trusted only at a restart. */
-static bool indexes_unseal(struct managed *managed, bool is_same_build)
-{
-    struct search *search = &managed->counts.search;
-    if (search->ticks_left != 0) return is_same_build;
-
-    const bool is_intact = search->suspect == seal_of(managed);
-    search->suspect = 0;
-    return is_intact;
+    return managed_rows_count(managed, MANAGED_ROW_INDEX) > 0 ? ~managed->call.totals[MANAGED_PAIRS]->hash : 0;
 }
 
 /* An unfinished build starts again, because its function may have changed. */
@@ -68,23 +54,23 @@ static void index_adopt(struct managed *managed, const struct index *index, bool
     if (index_is_stopped(managed, &state) && dead_letter_find(&managed->background, state.dead_letter, &letter) == 0)
         dead_letter_remove_copies(&managed->background, &letter, letter.head.copies);
 
-    const bool is_kept = is_maintained && index->spec != NULL && index_is_readable(&state);
-    catalog_begin_phase(managed, index, is_kept ? INDEX_VERIFYING : INDEX_CLEARING);
+    if (!is_maintained || index->spec == NULL || !index_is_readable(&state))
+        catalog_begin_phase(managed, index, INDEX_CLEARING);
+    else
+        catalog_begin_phase(managed, index, state.phase == INDEX_SWEEPING ? INDEX_SWEEPING : INDEX_VERIFYING);
 }
 
-bool indexes_adopt(struct managed *managed)
+bool indexes_adopt(struct managed *managed, enum index_seal seal)
 {
     struct table_engine *engine = &managed->tables;
     engine->finding[0] = 0;
-    indexes_schedule(managed);
     if (!engine->has_indexes && managed_rows_count(managed, MANAGED_ROW_INDEX) == 0) return false;
 
     const uint64_t writer = writer_of(managed);
-    const bool is_same_build = catalog_load_writer(managed) == writer;
-    const bool is_maintained = indexes_unseal(managed, is_same_build);
-    if (is_maintained && is_same_build) return false;
+    if (seal == SEAL_INTACT && catalog_load_writer(managed) == writer) return false;
 
-    for (struct index index = {0}; catalog_next(managed, &index);) index_adopt(managed, &index, is_maintained);
+    /* Without a seal, the indexes stay in service. The dry run and the verification compare them with the rows. */
+    for (struct index index = {0}; catalog_next(managed, &index);) index_adopt(managed, &index, seal != SEAL_BROKEN);
 
     for (size_t i = 0; i < engine->table_count; i++) {
         const struct lockstep_table_spec *table = engine->schema->tables[i];
@@ -100,7 +86,7 @@ bool indexes_adopt(struct managed *managed)
 }
 
 /* Give each unfinished index one step, and return whether any has advanced. A tick repeats a step that has failed, and
- * then stores the dead letter. */
+ * then stores the dead letter. The dry run meets the cause of such a failure itself. */
 static bool indexes_settle_round(struct managed *managed, uint64_t *cost)
 {
     struct table_engine *engine = &managed->tables;
@@ -111,7 +97,7 @@ static bool indexes_settle_round(struct managed *managed, uint64_t *cost)
 
         char why[WHY_BYTES];
         const int result = index_step(managed, &index, cost, why);
-        if (result != LOCKSTEP_OVER_QUOTA && engine->finding[0] == 0) memcpy(engine->finding, why, strlen(why) + 1);
+        if (result == 0 && engine->finding[0] == 0) memcpy(engine->finding, why, strlen(why) + 1);
 
         has_advanced |= result == 0;
     }

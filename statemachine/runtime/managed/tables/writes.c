@@ -2,9 +2,9 @@
 /* writes.c - reads and writes single rows, and updates their index entries in the same call.
  *
  * A write computes the entries of the old and of the new row, and changes those that differ. It reads the catalog only
- * for a duplicate, or while some index is unfinished.
+ * while some index is unfinished.
  *
- * Thread: the state machine thread. Rule: TB1 every-write-maintains. */
+ * Thread: the state machine thread. Rules: TB1 every-write-maintains; TB4 unique-or-wait. */
 #include "statemachine/runtime/managed/tables/internal.h"
 
 const struct lockstep_table_spec *table_resolve(struct lockstep_state *state, const struct lockstep_table_spec *table)
@@ -16,32 +16,24 @@ const struct lockstep_table_spec *table_resolve(struct lockstep_state *state, co
     return found;
 }
 
-/* Write TABLE/ID to the buffer. The result is empty if no row can have this id. */
-static struct lockstep_bytes table_key(const struct lockstep_table_spec *table, struct lockstep_bytes id,
-                                       char buffer[LOCKSTEP_STATE_KEY_BYTES_MAX])
-{
-    char *end = stpcpy(buffer, table->name);
-    *end++ = '/';
-
-    const size_t prefix_bytes = (size_t)(end - buffer);
-    if (id.count == 0 || id.count > LOCKSTEP_STATE_KEY_BYTES_MAX - prefix_bytes) return lockstep_text("");
-
-    memcpy(end, id.at, id.count);
-    return (struct lockstep_bytes){buffer, prefix_bytes + id.count};
-}
-
 /* --- maintaining the indexes --- */
 
-/* An index that is being cleared may still have entries of an earlier function. Its build finds any duplicate. */
 static void index_insert(struct managed *managed, const struct index *index, struct lockstep_bytes entry,
                          const struct decoded_row *row)
 {
+    /* TB4: an incomplete index cannot tell whether the key is taken. convert() cannot wait, so the build finds its
+     * duplicates. */
+    const bool has_client = managed->call.interface.command != &managed->call.no_command;
+    if (index->spec->is_unique && has_client && !index_is_complete(managed, index)) {
+        index_refuse_incomplete(&managed->call, index);
+        return;
+    }
+
     char why[WHY_BYTES];
-    const bool is_duplicate = entry_has_duplicate(managed, index, entry, row, why) &&
-                              catalog_load(managed, index).state.phase != INDEX_CLEARING;
+    const bool is_duplicate = entry_has_duplicate(managed, index, entry, row, why);
 
     /* A client must not learn the id of the other row. */
-    if (is_duplicate && managed->call.interface.command != &managed->call.no_command)
+    if (is_duplicate && has_client)
         reason_format(why, "another row has the same key in the unique index %s", index_name(index));
 
     if (is_duplicate)
@@ -50,13 +42,14 @@ static void index_insert(struct managed *managed, const struct index *index, str
         entry_put(managed, entry, row);
 }
 
-/* Merge the two sorted lists. */
-static void index_apply_difference(struct managed *managed, const struct index *index, const struct decoded_row *row)
+/* Merge the two sorted lists. Returns whether they differ. */
+static bool index_apply_difference(struct managed *managed, const struct index *index, const struct decoded_row *row)
 {
     const struct entry_list *before = &managed->tables.before;
     const struct entry_list *after = &managed->tables.after;
     size_t in_before = 0;
     size_t in_after = 0;
+    bool differs = false;
 
     while ((in_before < before->count || in_after < after->count) && managed->call.failure == 0) {
         int order = in_before < before->count ? -1 : 1;
@@ -67,20 +60,33 @@ static void index_apply_difference(struct managed *managed, const struct index *
         if (order > 0) index_insert(managed, index, after->entries[in_after], row);
         if (order <= 0) in_before++;
         if (order >= 0) in_after++;
+        differs |= order != 0;
     }
+    return differs;
 }
 
 /* Keep the count of a running verification true for the rows that it has passed. */
 static void index_adjust_verification(struct managed *managed, const struct index *index, struct lockstep_bytes key)
 {
     const struct table_engine *engine = &managed->tables;
-    if (engine->due_ns == NEVER || engine->before.count == engine->after.count) return;
+    if (!engine->has_unfinished || engine->before.count == engine->after.count) return;
 
     struct index_record record = catalog_load(managed, index);
     if (record.state.phase != INDEX_VERIFYING || entries_compare(&key, &record.cursor) > 0) return;
 
-    record.state.entry_count += engine->after.count - engine->before.count;
+    record.state.expected_entries += engine->after.count - engine->before.count;
     catalog_store(managed, index, &record);
+}
+
+/* An index that a dead letter has stopped stays stopped, so that resending that dead letter continues it. */
+static void index_begin_sweep(struct managed *managed, const struct index *index)
+{
+    const struct index_state state = catalog_load(managed, index).state;
+    if (!index_is_readable(&state)) return;
+
+    catalog_begin_phase(managed, index, INDEX_SWEEPING);
+    catalog_store(managed, index,
+                  &(struct index_record){.state = {.phase = INDEX_SWEEPING, .dead_letter = state.dead_letter}});
 }
 
 /* old, row  NULL = the row did not exist, or is being deleted */
@@ -92,11 +98,9 @@ static void index_update(struct managed *managed, const struct index *index, str
     engine->before.count = 0;
     engine->after.count = 0;
 
-    /* A bad row must remain replaceable. Its entries are unknown, so a verification looks for any that are left. */
-    if (old != NULL && entries_compute(managed, index, old, &engine->before, why) != 0) {
-        const struct index_state state = catalog_load(managed, index).state;
-        if (index_is_readable(&state)) catalog_begin_phase(managed, index, INDEX_VERIFYING);
-    }
+    /* A bad row must remain replaceable. Its entries are unknown, so a sweep looks for them. */
+    const bool is_bad = old != NULL && entries_compute(managed, index, old, &engine->before, why) != 0;
+    if (is_bad) index_begin_sweep(managed, index);
 
     const int code = row != NULL ? entries_compute(managed, index, row, &engine->after, why) : 0;
     if (code == LOCKSTEP_FAULTED) (void)lockstep_fault(&managed->call.interface, lockstep_text(why));
@@ -105,32 +109,54 @@ static void index_update(struct managed *managed, const struct index *index, str
         return;
     }
 
-    index_apply_difference(managed, index, row);
+    const bool has_moved = index_apply_difference(managed, index, row);
     index_adjust_verification(managed, index, key);
+
+    if ((has_moved || old == NULL) && own_writes_matter(managed, index->table))
+        own_writes_record(managed, index->table, index->spec, row != NULL ? row->id : old->id, old == NULL,
+                          engine->before.entries, engine->before.count);
 }
 
-/* Update the indexes for a row that is about to change. value: NULL = the row is deleted. */
+/* Update the indexes for a row that is about to change. row: NULL = the row is deleted. */
 static void table_update_indexes(struct managed *managed, const struct lockstep_table_spec *table,
-                                 struct lockstep_bytes key, const struct lockstep_bytes *value, const void *decoded)
+                                 struct lockstep_bytes key, const struct decoded_row *row)
 {
     struct managed_call *call = &managed->call;
-    if (table->indexes[0] == NULL || !call->may_change || call->failure != 0) return;
+    const bool is_scanned = own_writes_matter(managed, table);
+    if (table->indexes[0] == NULL && !is_scanned) return;
 
-    struct decoded_row old = {0};
-    struct decoded_row row = {0};
     const struct lockstep_range stored = {.key = key, .value = call->map->get(call->map, MANAGED_PAIRS, key)};
     const bool exists = stored.value.at != NULL;
-    if (exists) row_decode(managed, table, stored, NULL, &old);
-    if (value != NULL) row_decode(managed, table, (struct lockstep_range){.key = key, .value = *value}, decoded, &row);
+    if (!exists && row == NULL) return;
 
+    if (is_scanned && (!exists || row == NULL))
+        own_writes_record(managed, table, NULL, bytes_after(key, strlen(table->name) + 1), !exists, &key,
+                          exists ? 1 : 0);
+
+    struct decoded_row old = {0};
     const size_t index_count = table_index_count(table);
+    if (exists && index_count > 0) row_decode(managed, table, stored, NULL, &old);
+
     for (size_t i = 0; i < index_count && call->failure == 0; i++) {
         const struct index index = index_of(table, table->indexes[i]);
-        index_update(managed, &index, key, exists ? &old : NULL, value != NULL ? &row : NULL);
+        index_update(managed, &index, key, exists ? &old : NULL, row);
     }
-
-    row_release(&row);
     row_release(&old);
+}
+
+/* Prepare the put of a row. Even without an index, a row that cannot be read again must not be stored. */
+static void table_admit_row(struct managed *managed, const struct lockstep_table_spec *table,
+                            struct lockstep_range pair, const void *decoded)
+{
+    char why[WHY_BYTES];
+    struct decoded_row row;
+    row_decode(managed, table, pair, decoded, &row);
+
+    if (row_is_valid(&row, why))
+        table_update_indexes(managed, table, pair.key, &row);
+    else
+        (void)lockstep_fault(&managed->call.interface, lockstep_text(why));
+    row_release(&row);
 }
 
 /* --- the functions of table.h --- */
@@ -179,7 +205,12 @@ bool table_remove(struct lockstep_state *state, const struct lockstep_table_spec
     return key.count > 0 && lockstep_delete(state, key);
 }
 
-/* --- the functions of state.h, for a schema with indexes --- */
+/* --- the functions of state.h, for a schema with tables --- */
+
+static bool table_call_may_write(const struct managed *managed)
+{
+    return managed->call.may_change && managed->call.failure == 0;
+}
 
 /* The table in which this key is a row; NULL = there is none. */
 static const struct lockstep_table_spec *table_of_key(const struct table_engine *engine, struct lockstep_bytes key)
@@ -203,8 +234,8 @@ void table_put_pair(struct lockstep_state *state, struct lockstep_bytes key, str
     /* An exception may leave the index function, so the pointer is cleared first. */
     const void *decoded = managed->tables.decoded;
     managed->tables.decoded = NULL;
-    if (table != NULL && value.count <= LOCKSTEP_STATE_VALUE_BYTES_MAX)
-        table_update_indexes(managed, table, key, &value, decoded);
+    if (table != NULL && value.count <= LOCKSTEP_STATE_VALUE_BYTES_MAX && table_call_may_write(managed))
+        table_admit_row(managed, table, (struct lockstep_range){.key = key, .value = value}, decoded);
 
     managed->tables.map_calls->put(state, key, value);
 }
@@ -213,7 +244,7 @@ bool table_remove_pair(struct lockstep_state *state, struct lockstep_bytes key)
 {
     struct managed *managed = managed_of_state(state);
     const struct lockstep_table_spec *table = table_of_key(&managed->tables, key);
-    if (table != NULL) table_update_indexes(managed, table, key, NULL, NULL);
+    if (table != NULL && table_call_may_write(managed)) table_update_indexes(managed, table, key, NULL);
 
     return managed->tables.map_calls->remove(state, key);
 }
