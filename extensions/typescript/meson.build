@@ -15,6 +15,7 @@ foreach name : [
   'keys.ts',
   'plugin.ts',
   'register.mjs',
+  'scans.ts',
   'schema.ts',
   'serve.ts',
   'table.ts',

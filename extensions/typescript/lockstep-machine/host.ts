@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // The interface to the managed state, with strings in place of bytes. host.c implements it in a node, and testing.ts
 // in a unit test.
+import type { ChangeLog } from './scans.js';
 
 /** A project has its own copy of this package, and is built with any later lockstep. So this interface only grows. */
 export interface Host {
@@ -54,16 +55,28 @@ export interface Native {
   continueCheck(cursor: string, done: number, total: number): void;
   /** In a call of the kind 'report': see lockstep_report_backfill(). */
   reportBackfill(name: string, done: number, total: number, isRunning: boolean): void;
+  /** Log a line in the kit and in unit tests, but not in a cluster. */
+  logForAuthor(line: string): void;
 }
 
 const engine = (globalThis as any).lockstep;
 export const native: Native | undefined = engine?.encodeJson ? engine : undefined;
 
-/** The call that is running. `isMigrating` is set during a blocking migration. */
-export const present: { host: Host | undefined; isReadOnly: boolean; isMigrating: boolean } = {
+interface Call {
+  host: Host | undefined;
+  isReadOnly: boolean;
+  /** Set during a blocking migration. */
+  isMigrating: boolean;
+  /** By name, the indexes that have open scans. */
+  scans: Map<string, ChangeLog> | undefined;
+}
+
+/** The call that is running. */
+export const present: Call = {
   host: undefined,
   isReadOnly: true,
   isMigrating: false,
+  scans: undefined,
 };
 
 /** A part of the state. Its name is that of its export. */

@@ -221,6 +221,7 @@ export function serve(exports: Record<string, any>, host: Host, fingerprints: Re
       } finally {
         present.host = undefined;
         present.isMigrating = false;
+        present.scans = undefined;
       }
     },
   };

@@ -11,6 +11,8 @@ import type { Schema } from './index.js';
 import { DEPTH_MAX, decode, encode, revive } from './json.js';
 import { keyOf } from './keys.js';
 import type { Ordered } from './keys.js';
+import { ScanFilter, recordChange } from './scans.js';
+import type { Bounds } from './scans.js';
 import { findMismatch } from './schema.js';
 
 export type Id = string | number | bigint;
@@ -214,30 +216,41 @@ export class Table<Row extends { id: Id }> extends Part {
     if (!native || this.#migrating()) return [...this.scan(range)];
 
     void this.reader; // throws outside a handler
-    const { from, to, after, isIndex } = this.#plan(range);
-    return native.rows(from, to, after, range.reverse ?? false, range.limit ?? Infinity, isIndex, revive);
+    const { from, to, after, name } = this.#plan(range);
+    return native.rows(from, to, after, range.reverse ?? false, range.limit ?? Infinity, name !== this.name, revive);
   }
 
   /**
-   * As list(), but reads one row at a time. The loop may change the table, and may end early. A row that the loop moves
-   * ahead in the order comes again.
+   * As list(), but reads one row at a time. The loop may change the table, and may end early. It finds no row twice,
+   * and no row that was created after the loop began.
    */
   *scan<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): Generator<Row, void> {
     const host = this.reader;
-    const { from, to, after, isIndex } = this.#plan(range);
+    const plan = this.#plan(range);
+    const isIndex = plan.name !== this.name;
+    const isReverse = range.reverse ?? false;
+    const filter = present.isReadOnly ? undefined : new ScanFilter(plan.name, plan, isReverse);
 
-    let backfill = this.#migrating();
-    let cursor = after;
-    for (let left = range.limit ?? Infinity; left > 0; left--) {
-      const pair = host.next(from, to, cursor, range.reverse ?? false);
-      if (!pair) return;
+    try {
+      let backfill = this.#migrating();
+      let cursor = plan.after;
+      for (let left = range.limit ?? Infinity; left > 0;) {
+        const pair = host.next(plan.from, plan.to, cursor, isReverse);
+        if (!pair) return;
 
-      cursor = pair[0];
-      const key = isIndex ? pair[1] : pair[0];
-      yield this.#read(backfill, key, isIndex ? host.get(key)! : pair[1]);
+        cursor = pair[0];
+        const key = isIndex ? pair[1] : pair[0];
+        if (filter && !filter.admits(key)) continue;
 
-      // In a blocking migration, the loop's body can complete the backfill.
-      if (backfill && present.isMigrating) backfill = this.#migrating();
+        left--;
+        yield this.#read(backfill, key, isIndex ? host.get(key)! : pair[1]);
+        filter?.resume(cursor);
+
+        // In a blocking migration, the loop's body can complete the backfill.
+        if (backfill && present.isMigrating) backfill = this.#migrating();
+      }
+    } finally {
+      filter?.close();
     }
   }
 
@@ -470,7 +483,10 @@ export class Table<Row extends { id: Id }> extends Part {
     const host = this.writer;
     const key = this.name + keyOf(id);
 
-    if (this.indexes.length > 0) this.#changeEntries(host, key, decodeStored(host.get(key)), row);
+    const oldText = this.indexes.length > 0 || present.scans?.has(this.name) ? host.get(key) : undefined;
+    if (this.indexes.length > 0) this.#changeEntries(host, key, oldText, row);
+    if (present.scans && row && oldText === undefined) recordChange(this.name, key);
+
     if (row) host.put(key, this.#migrating()?.stamp(key, text) ?? text);
     else if (!host.delete(key)) return false;
 
@@ -483,27 +499,31 @@ export class Table<Row extends { id: Id }> extends Part {
     host.emit(`${this.name}/${id}`, `{"id":${encode(id)}${text ? `,"row":${text}` : ''}}`);
   }
 
-  #changeEntries(host: Host, key: string, old: Row | undefined, row: Row | undefined): void {
+  #changeEntries(host: Host, key: string, oldText: string | undefined, row: Row | undefined): void {
+    const old: Row | undefined = decodeStored(oldText);
+
     // Check all unique indexes before changing any entry.
-    const stale = [];
-    const fresh = [];
+    const moves = [];
     for (let at = 0; at < this.indexes.length; at++) {
       const index = this.indexes[at]!;
       const before = old && this.#oldEntryOf(index, old, key);
       const after = row && this.#entryOf(index, row, key);
       if (before === after) continue;
       if (row && index.isUnique) this.#checkUnique(index, row);
-      if (before) stale.push(before);
-      if (after) fresh.push(after);
+      moves.push({ index, before, after });
     }
 
-    for (let at = 0; at < stale.length; at++) host.delete(stale[at]!);
-    for (let at = 0; at < fresh.length; at++) host.put(fresh[at]!, key);
+    for (let at = 0; at < moves.length; at++) {
+      const { index, before, after } = moves[at]!;
+      if (before) host.delete(before);
+      if (after) host.put(after, key);
+      if (after && present.scans) recordChange(this.nameOf(index), key, before);
+    }
   }
 
   // Choose the first index that serves the range, and compute the bounds of its keys. The table itself counts as an
   // index without fields, and every index ends with the id.
-  #plan(range: Range<Row, any>): { from: string; to: string; after: string; isIndex: boolean } {
+  #plan(range: Range<Row, any>): Bounds & { name: string } {
     const { where = {}, from, to, after } = range;
     const equal = Object.keys(where);
 
@@ -528,7 +548,7 @@ export class Table<Row extends { id: Id }> extends Part {
         from: from === undefined ? start : start + keyOf(from),
         to: to === undefined ? `${start}!` : start + keyOf(to),
         after: after ? name + valuesOf(after, sortedBy) : '',
-        isIndex: index !== BY_ID,
+        name,
       };
     }
 

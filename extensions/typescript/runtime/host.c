@@ -308,6 +308,20 @@ static JSValue host_log(JSContext *js, JSValueConst self, int count, JSValueCons
     return JS_UNDEFINED;
 }
 
+/* The steps do not depend on whether the line is shown, so the kit predicts those of a cluster. */
+static JSValue host_log_for_author(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    const char *line = JS_ToCString(js, arguments[0]);
+    (void)self, (void)count;
+    if (line == nullptr) return JS_EXCEPTION;
+
+    const struct lockstep_host *host = engine_state != nullptr ? engine_state->host : nullptr;
+    if (host != nullptr && LOCKSTEP_HAS(host, shows_faults) && host->shows_faults(host->context) != 0)
+        host->log(host->context, line);
+    JS_FreeCString(js, line);
+    return JS_UNDEFINED;
+}
+
 static JSValue host_random(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
 {
     (void)self, (void)count, (void)arguments;
@@ -384,6 +398,7 @@ JSValue host_new_object(JSContext *js)
         {"reportBackfill", host_report_backfill, 4},
         {"stop", host_stop, 1},
         {"log", host_log, 1},
+        {"logForAuthor", host_log_for_author, 1},
         {"random", host_random, 0},
         {"secretRandom", host_secret_random, 0},
         {"encode", host_encode, 1},

@@ -60,7 +60,9 @@ class Engine(Project):
 
     def test_each_mistake_costs_one_command_and_nothing_comes_from_the_host(self):
         file = self.build("vandal")
-        self.assertIn("log:     at vandal.ts:43", self.machine("run", file, "vandal.txt", "--call-timeout", "60s"))
+        out = self.machine("run", file, "vandal.txt", "--call-timeout", "60s")
+        self.assertIn("log:     at vandal.ts:43", out)
+        self.assertIn("log: a scan of notes has skipped a row", out)
         self.assertRegex(self.machine("check", file), r"\Avandal \S+, managed machine: 0 errors\n\Z")
         self.assertNotRegex(self.succeed("nm", "--undefined-only", file), r"\b(sin|pow|exp|gettimeofday|localtime_r)\b")
 
@@ -126,8 +128,10 @@ class Engine(Project):
         )
 
     def test_every_range_of_every_index_is_that_of_a_sorted_array(self):
-        lines = [f'compare {{"seed":{self.seed() >> 2}}}' for _ in range(settings.by_length(3, 10, 300))]
-        self.assertEqual(set(self.replies(self.build("model"), *lines)), {'"equal"'})
+        seeds = [self.seed() >> 2 for _ in range(settings.by_length(3, 10, 300))]
+        lines = [f'{name} {{"seed":{seed}}}\n' for seed in seeds for name in ("compare", "scanAndWrite")]
+        out = self.machine("run", self.build("model"), "--call-timeout", "60s", stdin="".join(lines))
+        self.assertEqual(out.count('"equal"\n'), len(lines), out)
 
     def test_a_rebuilt_plugin_writes_and_reads_the_same_bytes_as_release_0_3(self):
         self.machine("run", self.build("stored"), "stored.txt", "--call-timeout", "60s")
@@ -248,6 +252,9 @@ class InACluster(Project):
 
         tokens = [token for query in [b"token", b"slowToken"] * 3 for token in json.loads(leader.read(query).reply)]
         self.assertEqual(len(set(tokens)), 12)
+
+        self.assertEqual(leader.write(b"workList").reply, b"1")
+        self.assertNotIn(b"a scan of", leader.output.read_bytes())
 
         failure = leader.read(b"leak")
         self.assertEqual(failure.code, 1002)

@@ -47,6 +47,38 @@ test('every range of every index is that of a sorted array', () => {
   for (let seed = first; seed < first + 100; seed++) assert.equal(app.command('compare', { seed }), 'equal');
 });
 
+test('a scan finds no row twice, and none that its call has created', (context) => {
+  context.mock.method(console, 'log', () => {});
+  const app = new Simulation(model);
+  const first = Number(process.env.LOCKSTEP_SEED ?? 1) % 1e9;
+  for (let seed = first; seed < first + 300; seed++) assert.equal(app.command('scanAndWrite', { seed }), 'equal');
+});
+
+test('a scan that skips new rows says so once, and a loop with list() finds them', (context) => {
+  const log = context.mock.method(console, 'log', () => {});
+  const users = table<User>();
+  const [, run] = machineOf({ users }).start();
+  run(() => users.put({ id: 1 }));
+
+  run(() => {
+    for (const { id } of users.scan()) [users.put({ id: id + 1 }), users.put({ id: id + 2 })];
+  });
+  assert.equal(log.mock.callCount(), 1);
+  assert.match(log.mock.calls[0]!.arguments[0], /^a scan of users /);
+
+  const lastId = run(() => {
+    for (let last = 0; ;) {
+      const [user] = users.list({ limit: 1 });
+      if (!user) return last;
+
+      last = user.id;
+      users.delete(last);
+      if (last < 6) users.put({ id: last + 1 });
+    }
+  });
+  assert.equal(lastId, 6);
+});
+
 test('bigint, Date and bytes survive, and a value that would change is an error', () => {
   const things = table<{ id: bigint; value: unknown }>();
   const [app, run] = machineOf({ things }).start();

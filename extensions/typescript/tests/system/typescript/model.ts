@@ -64,3 +64,66 @@ export const compare = command(v.object({ seed: v.number() }), ({ seed }) => {
   }
   return 'equal';
 });
+
+interface Item {
+  id: number;
+  price: number;
+}
+
+export const items = table<Item>().index('price');
+export const plain = table<Item>();
+
+/** Nested scans whose loops create, move and delete rows. The model remembers every row that a scan must not yield. */
+export const scanAndWrite = command(v.object({ seed: v.number() }), ({ seed }) => {
+  const below = (count: number) => (seed = (seed * 48271 + 1) % 0x7fffffff) % count;
+  const chosen = below(4) > 0 ? items : plain;
+  const model = new Map(chosen.list().map((item) => [item.id, item]));
+  const hiddenByScan: Set<number>[] = [];
+
+  function write(id: number): void {
+    if (below(5) === 0) {
+      chosen.delete(id);
+      model.delete(id);
+      return;
+    }
+
+    if (!model.has(id)) for (const hidden of hiddenByScan) hidden.add(id);
+    model.set(id, chosen.put({ id, price: below(12) }));
+  }
+
+  function scan(depth: number): void {
+    const orderBy = chosen === items && below(4) > 0 ? 'price' : 'id';
+    const reverse = below(2) > 0;
+    const after = below(3) === 0 ? { id: below(12), price: below(12) } : undefined;
+    const range = { orderBy, from: below(4), to: 8 + below(5), reverse, after, limit: 4 + below(12) } as const;
+    const order = (a: Item, b: Item) => (reverse ? -1 : 1) * (a[orderBy] - b[orderBy] || a.id - b.id);
+
+    const hidden = new Set<number>();
+    const found = chosen.scan(range);
+    hiddenByScan.push(hidden);
+
+    let last = after;
+    for (let count = 0; depth === 0 || below(8) > 0; count++) {
+      const [expected] = [...model.values()]
+        .filter((item) => count < range.limit && item[orderBy] >= range.from && item[orderBy] < range.to)
+        .filter((item) => !hidden.has(item.id) && (!last || order(last, item) < 0))
+        .sort(order);
+      const item = found.next().value;
+      if (show(item) !== show(expected)) throw new Error(`${show(range)} gives ${show(item)}, not ${show(expected)}`);
+      if (!item) break;
+
+      last = item;
+      hidden.add(item.id);
+      for (let writes = below(4); writes > 0; writes--) write(below(2) ? item.id : below(12));
+      if (depth < 2 && below(8) === 0) scan(depth + 1);
+    }
+
+    // Some inner scans are abandoned without being closed.
+    hiddenByScan.pop();
+    if (below(2)) found.return();
+  }
+
+  for (let count = 0; count < 12; count++) write(below(12));
+  for (let count = 0; count < 3; count++) scan(0);
+  return 'equal';
+});

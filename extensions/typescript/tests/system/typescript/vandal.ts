@@ -117,3 +117,9 @@ export const slowToken = query(() => {
   return [crypto.randomUUID(), Math.random()];
 });
 export const leak = query(() => inner({}));
+export const workList = command(() => {
+  let visits = 0;
+  note('work', 0);
+  for (const { id } of notes.scan({ from: 'work' })) note(`${id}+`, ++visits);
+  return visits;
+});
