@@ -5,6 +5,9 @@
 // Each row migration has a range of keys that it has not reached yet. A command that writes a row in such a range puts
 // a *stamp* before the JSON: the number of the newest migration that the row has had. The pass removes the stamps, so
 // a finished backfill leaves no trace (TS7).
+//
+// No write can add a key to an incomplete unique index, and that includes the repair of a row. So a pass that builds
+// such an index does not stop at a duplicate. It completes the index, and a second pass then stops at the row (TS8).
 import { native } from './host.js';
 import type { Host } from './host.js';
 import { decode } from './json.js';
@@ -75,6 +78,8 @@ export class Backfill {
   building: string[] = [];
   /** Unique indexes that may have duplicates. */
   unverified: string[] = [];
+  /** The pass has gone past a row that violates a unique index. */
+  hasViolation = false;
   /** The rows that the pass has yet to visit. Later rows are newer than the backfill, so inserts cannot outrun it. */
   after = '';
   last = '';
@@ -109,6 +114,10 @@ export class Backfill {
 
   get visitsRows(): boolean {
     return this.migrations.length + this.building.length + this.unverified.length > 0;
+  }
+
+  get buildsUniqueIndex(): boolean {
+    return this.building.some((index) => this.unverified.includes(index));
   }
 
   /** How many rows and obsolete entries remain. */
@@ -186,7 +195,8 @@ export class Backfill {
     if (isComplete) {
       this.migrations = [];
       this.building = [];
-      this.unverified = [];
+      if (this.hasViolation) this.#restart();
+      else this.unverified = [];
     }
 
     // After a restart, an older migration is ahead of the pass.
@@ -202,6 +212,7 @@ export class Backfill {
   #restart(): void {
     this.after = '';
     this.done = 0;
+    this.hasViolation = false;
     this.#includeNewRows();
   }
 

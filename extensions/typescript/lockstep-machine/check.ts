@@ -16,7 +16,7 @@ function warningOf(host: Host, growthBytes: number): string {
   const indexes = Backfill.all(host).flatMap(({ building }) => building);
   if (indexes.length > 0)
     warnings.push(
-      `calls that read a new index are rejected until its backfill is complete: ${indexes.join(' ')}. ` +
+      `calls that read a new index, or add a key to a new unique one, are rejected until its backfill is complete: ${indexes.join(' ')}. ` +
         'Such timers and answers wait until then',
     );
   return warnings.join('. Also, ');

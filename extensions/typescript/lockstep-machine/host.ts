@@ -69,6 +69,8 @@ interface Call {
   isMigrating: boolean;
   /** By name, the indexes that have open scans. */
   scans: Map<string, ChangeLog> | undefined;
+  /** The rejection of a put() that must wait for a unique index. It ends the call even if the handler catches it. */
+  postponement: Refused | undefined;
 }
 
 /** The call that is running. */
@@ -77,6 +79,7 @@ export const present: Call = {
   isReadOnly: true,
   isMigrating: false,
   scans: undefined,
+  postponement: undefined,
 };
 
 /** A part of the state. Its name is that of its export. */

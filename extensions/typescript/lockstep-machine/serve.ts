@@ -208,8 +208,13 @@ export function serve(exports: Record<string, any>, host: Host, fingerprints: Re
       present.host = host;
       present.isReadOnly = kind === 'query' || kind === 'invariant' || kind === 'tables';
       try {
-        return [0, dispatch(kind, client, first, second, third, fourth) ?? ''];
-      } catch (error) {
+        const reply = dispatch(kind, client, first, second, third, fourth) ?? '';
+        if (present.postponement) throw present.postponement;
+        return [0, reply];
+      } catch (thrown) {
+        // A handler that catches the error of put() would take it for a duplicate, and give a final answer.
+        const error = present.postponement ?? thrown;
+
         // An invariant that cannot be evaluated yet is not violated.
         if (kind === 'invariant' && error instanceof IncompleteIndex) return [0, ''];
 
@@ -222,6 +227,7 @@ export function serve(exports: Record<string, any>, host: Host, fingerprints: Re
         present.host = undefined;
         present.isMigrating = false;
         present.scans = undefined;
+        present.postponement = undefined;
       }
     },
   };

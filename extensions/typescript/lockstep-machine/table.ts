@@ -67,7 +67,7 @@ const BY_ID = { ...indexOf([], false), suffix: '' };
 
 type Fields = Record<string, unknown>;
 
-/** @internal Rejects a call that reads an index before the end of its backfill. */
+/** @internal Rejects a call that reads an index, or adds a key to a unique one, before the end of its backfill. */
 export class IncompleteIndex extends Refused {
   constructor(index: string) {
     super(FAULTED, `the index ${index} is still being built; 'lockstep status' shows the progress`);
@@ -117,6 +117,10 @@ function valuesOf(row: object, fields: string[], count = fields.length): string 
   return key;
 }
 
+/** A row that lacks one of the fields of a unique index cannot violate it. */
+const isExempt = (index: Index, row: object) =>
+  index.fields.some((field) => (row as Fields)[field] === undefined || (row as Fields)[field] === null);
+
 export class Table<Row extends { id: Id }> extends Part {
   readonly kind = 'table';
   declare readonly '~types'?: { row: Row };
@@ -150,7 +154,7 @@ export class Table<Row extends { id: Id }> extends Part {
 
   /**
    * Declare an index in which no two rows may agree: put() rejects the second. A row that lacks one of the fields is
-   * exempt.
+   * exempt. While an upgrade builds the index, a put() that adds a key to it must wait.
    */
   unique(...fields: [Field<Row>, ...Field<Row>[]]): this {
     return this.#declare(indexOf(fields, true));
@@ -266,17 +270,29 @@ export class Table<Row extends { id: Id }> extends Part {
     return this.name + index.suffix;
   }
 
-  /** @internal Convert a row, and add it to the new indexes. */
-  backfillRow(backfill: Backfill, key: string, storedText: string): void {
+  /**
+   * @internal Convert a row, and add it to the new indexes.
+   * @param mayStop whether to throw if the row violates a unique index, instead of leaving that to a second pass
+   */
+  backfillRow(backfill: Backfill, key: string, storedText: string, mayStop: boolean): void {
     const host = this.writer;
     const { row, text } = this.#convert(backfill, key, storedText);
 
     if (text !== storedText) host.put(key, text);
     if (this.isWatchable && text !== withoutStamp(storedText)) this.#publish(host, row.id, text);
-    for (const entry of this.#newEntriesOf(backfill, row, key)) host.put(entry, key);
 
-    for (const index of this.indexes)
-      if (index.isUnique && backfill.unverified.includes(this.nameOf(index))) this.#verifyUnique(index, row);
+    for (const index of this.indexes) {
+      const name = this.nameOf(index);
+      const isNew = backfill.building.includes(name);
+      const isUnverified = backfill.unverified.includes(name);
+      if (!isNew && !isUnverified) continue;
+
+      const entry = mayStop || !isUnverified ? this.#requireEntry(index, row, key) : this.#oldEntryOf(index, row, key);
+      if (entry && isNew) host.put(entry, key);
+
+      if (isUnverified && mayStop) this.#verifyUnique(index, row);
+      else if (isUnverified) backfill.hasViolation ||= !entry || this.#findDuplicate(index, row, 1) !== undefined;
+    }
   }
 
   /** @internal Throw if this version cannot use a stored row. Returns about how many bytes backfillRow() would add. */
@@ -287,8 +303,9 @@ export class Table<Row extends { id: Id }> extends Part {
       refuse(`a row of ${this.name} does not match its schema, so add a migration. ${mismatch}, in ${shorten(text)}`);
 
     let bytes = text.length - storedText.length;
-    for (const entry of backfill ? this.#newEntriesOf(backfill, row, key) : [])
-      bytes += entry.length + key.length + PAIR_OVERHEAD_BYTES;
+    for (const index of this.indexes)
+      if (backfill?.building.includes(this.nameOf(index)))
+        bytes += this.#requireEntry(index, row, key).length + key.length + PAIR_OVERHEAD_BYTES;
     return bytes;
   }
 
@@ -375,13 +392,13 @@ export class Table<Row extends { id: Id }> extends Part {
     return fields;
   }
 
-  #newEntriesOf(backfill: Backfill, row: Row, key: string): string[] {
+  /** The entry of a stored row. Throws an error that names the row if it is unfit for the index. */
+  #requireEntry(index: Index, row: Row, key: string): string {
     try {
-      const indexes = this.indexes.filter((index) => backfill.building.includes(this.nameOf(index)));
-      const entries = indexes.map((index) => this.#entryOf(index, row, key));
-      if (entries.some((entry) => exceeds(entry, KEY_BYTES_MAX)))
+      const entry = this.#entryOf(index, row, key);
+      if (exceeds(entry, KEY_BYTES_MAX))
         throw new RangeError(`an index entry would have more than ${KEY_BYTES_MAX} bytes`);
-      return entries;
+      return entry;
     } catch (error) {
       throw this.#blame(row.id, 'indexed', error);
     }
@@ -405,7 +422,7 @@ export class Table<Row extends { id: Id }> extends Part {
     const { unverified } = backfill;
     backfill.unverified = [];
     try {
-      backfill.step(new Budget(Infinity, Infinity), (key, text) => this.backfillRow(backfill, key, text));
+      backfill.step(new Budget(Infinity, Infinity), (key, text) => this.backfillRow(backfill, key, text, true));
     } catch (error) {
       // If the migration caught this error, the rows so far would be converted again.
       native?.stop(String(error));
@@ -452,20 +469,37 @@ export class Table<Row extends { id: Id }> extends Part {
     const start = this.nameOf(index) + valuesOf(row, index.fields);
     if (this.reader.count(start, `${start}!`, '', false) <= allowed) return undefined;
 
+    if (isExempt(index, row)) return undefined;
+
     const values = index.fields.map((field) => (row as Fields)[field]);
-    if (values.some((value) => value === undefined || value === null)) return undefined;
     return `the same ${index.fields.join(' and ')}: ${values.map((value) => encode(value)).join(', ')}`;
   }
 
   /** For a row that is not in the index yet. */
   #checkUnique(index: Index, row: Row): void {
     const duplicate = this.#findDuplicate(index, row, 0);
-    if (!duplicate) return;
+    if (duplicate) refuse(`another row of ${this.name} has ${duplicate}`);
+  }
 
-    // An obsolete entry proves nothing. The backfill will find a real duplicate.
-    const dropping = Backfill.load(this.reader, this.name)?.dropping ?? [];
-    if (!dropping.some((drop) => drop.index === this.nameOf(index)))
-      refuse(`another row of ${this.name} has ${duplicate}`);
+  // An incomplete index cannot tell whether a key is free, so a write that adds one must wait (TS8). A blocking migration
+  // cannot wait. The backfill verifies its rows afterwards.
+  #checkIncompleteUnique(backfill: Backfill, index: Index, row: Row, key: string, oldText: string | undefined): void {
+    if (present.isMigrating || isExempt(index, row)) return;
+
+    const old = oldText === undefined ? undefined : this.#readIfPossible(backfill, key, oldText);
+    if (old && this.#oldEntryOf(index, old, key) === this.#entryOf(index, row, key)) return;
+
+    present.postponement = new IncompleteIndex(this.nameOf(index));
+    throw present.postponement;
+  }
+
+  // A row whose migration throws can still be replaced. Until then, it has the keys with which it was stored.
+  #readIfPossible(backfill: Backfill, key: string, text: string): Row {
+    try {
+      return this.#read(backfill, key, text);
+    } catch {
+      return decodeStored(text);
+    }
   }
 
   /** For a row that is in the index. */
@@ -504,13 +538,20 @@ export class Table<Row extends { id: Id }> extends Part {
 
     // Check all unique indexes before changing any entry.
     const moves = [];
+    let backfill: Backfill | undefined;
     for (let at = 0; at < this.indexes.length; at++) {
       const index = this.indexes[at]!;
       const before = old && this.#oldEntryOf(index, old, key);
       const after = row && this.#entryOf(index, row, key);
-      if (before === after) continue;
-      if (row && index.isUnique) this.#checkUnique(index, row);
-      moves.push({ index, before, after });
+
+      // A pending migration may give the old row another key than the one that is stored.
+      if (row && index.isUnique && (before !== after || this.migrations.length > 0)) {
+        backfill ??= Backfill.load(host, this.name);
+        if (backfill?.building.includes(this.nameOf(index)))
+          this.#checkIncompleteUnique(backfill, index, row, key, oldText);
+        else if (before !== after) this.#checkUnique(index, row);
+      }
+      if (before !== after) moves.push({ index, before, after });
     }
 
     for (let at = 0; at < moves.length; at++) {

@@ -30,6 +30,13 @@ interface Catalog {
   schemas?: [table: string, fingerprint: string][];
 }
 
+/** An index may be declared twice. It is unique if either declaration says so. */
+function indexesOf(table: Table<any>): Record<string, boolean> {
+  const indexes: Record<string, boolean> = {};
+  for (const index of table.indexes) indexes[table.nameOf(index)] ||= index.isUnique;
+  return indexes;
+}
+
 export class Upgrade {
   #tables: Table<any>[];
   #migrations: Record<string, Migration>;
@@ -47,8 +54,6 @@ export class Upgrade {
       throw new TypeError(`the migrations must have the numbers 2, 3, 4 and so on, but have ${numbers.join(', ')}`);
     }
 
-    const indexesOf = (table: Table<any>) =>
-      Object.fromEntries(table.indexes.map((index) => [table.nameOf(index), index.isUnique]));
     this.#tables = tables;
     this.#migrations = migrations;
     this.#catalog = { version, tables: tables.map((table) => [table.name, indexesOf(table)]) };
@@ -117,7 +122,7 @@ export class Upgrade {
   /** The handler of a backfill's timer. An old dead letter may arrive after the end. */
   continueBackfill(host: Host, table: string): void {
     const backfill = Backfill.load(host, table);
-    if (backfill) this.#step(backfill, new Budget());
+    if (backfill) this.#step(backfill, new Budget(), !backfill.buildsUniqueIndex);
     if (countOf(host, BACKFILL) === 0) this.begin(host);
   }
 
@@ -211,15 +216,15 @@ export class Upgrade {
     const budget = new Budget(IMMEDIATE_ROWS_MAX, Math.min(IMMEDIATE_STEPS_MAX, spareSteps));
 
     for (const backfill of Backfill.all(host).sort((a, b) => a.left - b.left)) {
-      if (backfill.left <= budget.rows) this.#step(backfill, budget);
+      if (backfill.left <= budget.rows) this.#step(backfill, budget, true);
       else backfill.save();
     }
   }
 
   // The backfill of a table that is gone only drops entries, and visits no row.
-  #step(backfill: Backfill, budget: Budget): void {
+  #step(backfill: Backfill, budget: Budget, mayStop: boolean): void {
     const table = this.#tables.find(({ name }) => name === backfill.table);
-    backfill.step(budget, (key, text) => table!.backfillRow(backfill, key, text));
+    backfill.step(budget, (key, text) => table!.backfillRow(backfill, key, text, mayStop));
   }
 
   // A table that is gone keeps its rows, as a rollback needs. But if another table comes in its place, an export was

@@ -126,11 +126,18 @@ class TypeScript(Project, MachineCase):
         first_ms = int(self.lockstep("propose", "remind"))
         until(lambda: int(self.lockstep("query", "reminderTime")) > first_ms, settings.timeout(60), "the timer waits")
 
+        # The index has not reached the last row, and must not accept its name again.
+        duplicate = {"id": 0, "size": 0, "name": f"n{ROWS}"}
+        self.assertEqual(self.nodes.ready().write(json.dumps({"put": duplicate}).encode()).code, 1002)
+
         self.put(id=2000, size=0)
         self.lockstep("dead-letters", "--again", "1")
         until(lambda: "rows 7 and 3000" in self.lockstep("dead-letters"), settings.timeout(60), "the duplicate")
 
-        self.put(id=3000, size=0)
+        # The index is complete, so it is enforced, and the duplicate can get a new key.
+        taken = json.dumps({"put": {"id": 3000, "size": 0, "name": f"n{ROWS}"}})
+        self.assertIn("another row", self.lockstep("propose", taken, code=5))
+        self.put(id=3000, size=0, name="free")
         self.lockstep("dead-letters", "--again", "all")
         self.wait_for_backfill(lambda backfills: not backfills)
         self.assertEqual([row.get("trail") for row in self.rows_by("name")], [None, None] + ["2"] * (ROWS - 2))

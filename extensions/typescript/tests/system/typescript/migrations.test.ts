@@ -2,8 +2,8 @@
 // Backfills in Node.js. The budget of a step is a few rows here, so that small tables behave like large ones.
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { command, table } from 'lockstep-machine';
-import { Simulation, State } from 'lockstep-machine/testing';
+import { command, query, table, timer } from 'lockstep-machine';
+import { Refused, Simulation, State } from 'lockstep-machine/testing';
 import * as z from 'zod';
 
 // The package does not export these files.
@@ -42,10 +42,10 @@ class Replica {
     this.#start(exports, 'convert');
   }
 
-  run(code: () => unknown): any {
+  run(code: () => unknown, kind: 'command' | 'query' | 'timer' = 'command'): any {
     let result;
     this.#code = () => void (result = code());
-    this.#call(this.#served, 'command', 'run');
+    this.#call(this.#served, kind, kind === 'timer' ? 'later/1' : kind === 'query' ? 'read' : 'run');
     return result;
   }
 
@@ -59,7 +59,8 @@ class Replica {
   }
 
   #start(exports: object, kind: string): void {
-    const served = serve({ ...exports, run: command(() => this.#code()) }, this.state);
+    const run = () => this.#code();
+    const served = serve({ ...exports, run: command(run), read: query(run), later: timer(run) }, this.state);
     rowsLeft = 0;
     this.#call(served, kind, '');
     this.#served = served;
@@ -70,7 +71,7 @@ class Replica {
     Object.assign(this.state, { undo: [], emit: (_: string, data: string) => events.push(JSON.parse(data)) });
     try {
       const [code, reply] = served.call(kind, '', text);
-      if (code !== 0) throw new Error(reply);
+      if (code !== 0) throw new Refused(code, reply);
     } catch (error) {
       for (const step of this.state.undo.reverse()) step();
       throw error;
@@ -98,6 +99,7 @@ class Scenario {
   #model = new Map<number, Row>();
   #changes: { convert: (row: Row) => Row; blocks: boolean }[] = [];
   #indexes: Indexed[] = [];
+  #isUnique = false;
   #rows = table<Row>().watchable();
   #replica = new Replica({ rows: this.#rows });
 
@@ -108,7 +110,8 @@ class Scenario {
   play(): void {
     for (let round = 0; round < 120; round++) {
       const choice = this.#random(10);
-      if (choice < 6) this.#write();
+      if (choice < 5) this.#write();
+      else if (choice < 6) this.#scanAndWrite();
       else if (choice < 9) this.#replica.step(1 + this.#random(6));
       else this.#upgrade();
       this.#compare();
@@ -131,17 +134,39 @@ class Scenario {
 
   #write(): void {
     const row = { id: this.#random(16), a: this.#random(3), b: this.#random(30), trail: '' };
+
+    // Some writes keep the row's key, and some take the key that it had before the last migration.
+    const old = this.#model.get(row.id);
+    if (old && this.#random(2) === 0) row.b = old.b - this.#random(2);
     const hasTwin = [...this.#model.values()].some(({ id, b }) => b === row.b && id !== row.id);
+
+    const put = () => this.#replica.run(() => this.#rows.put(row));
+    const mustWait = this.#isUnique && this.#model.get(row.id)?.b !== row.b && this.#list('b') === undefined;
+
+    // A unique index rejects every duplicate, however far its backfill is.
+    if (mustWait) assert.throws(put, { code: 1002 });
+    else if (hasTwin && this.#isUnique) assert.throws(put, /another row of rows has the same b/);
 
     if (hasTwin) {
       assert.equal(
         this.#replica.run(() => this.#rows.delete(row.id)),
         this.#model.delete(row.id),
       );
-    } else {
-      this.#replica.run(() => this.#rows.put(row));
+    } else if (!mustWait) {
+      put();
       this.#model.set(row.id, row);
     }
+  }
+
+  /** Move every row ahead in the index of `a`, if that can be read. */
+  #scanAndWrite(): void {
+    const orderBy = this.#indexes.includes('a') && this.#list('a') ? 'a' : 'id';
+    const raise = (row: Row) => ({ ...row, a: (row.a + 1) % 4 });
+
+    this.#replica.run(() => {
+      for (const row of this.#rows.scan({ orderBy })) this.#rows.put(raise(row));
+    });
+    for (const [id, row] of this.#model) this.#model.set(id, raise(row));
   }
 
   #upgrade(): void {
@@ -163,7 +188,8 @@ class Scenario {
 
     const rows = table<Row>().watchable();
     if (this.#indexes.includes('a')) rows.index('a');
-    if (this.#indexes.includes('b')) rows[this.#random(3) > 0 ? 'unique' : 'index']('b');
+    this.#isUnique = this.#indexes.includes('b') && this.#random(3) > 0;
+    if (this.#indexes.includes('b')) rows[this.#isUnique ? 'unique' : 'index']('b');
 
     const rewrite = (convert: (row: Row) => Row) => () => {
       for (const row of rows.scan()) {
@@ -232,6 +258,60 @@ test('a row that cannot be converted or indexed stops the backfill, and can be r
   replica.run(() => rows.delete(3));
   replica.step();
   assert.equal(replica.run(() => rows.list({ orderBy: 'value' }).map(({ value }) => value)).join(), 'A,b');
+});
+
+test('a key for an incomplete unique index waits, even if the handler catches the error', () => {
+  const replica = replicaWith('a', 'b');
+  const rows = table<any>().unique('value');
+  replica.upgrade({ rows });
+
+  const signUp = () => {
+    try {
+      return rows.put({ id: 3, value: 'c' });
+    } catch {
+      return 'taken';
+    }
+  };
+  assert.throws(() => replica.run(signUp), { code: 1002 });
+  assert.throws(() => replica.run(signUp, 'timer'), { code: 1009 });
+
+  const read = () => rows.count({ orderBy: 'value' });
+  assert.throws(() => replica.run(read), { code: 1002 });
+  assert.throws(() => replica.run(read, 'query'), { code: 1002 });
+
+  replica.run(() => [rows.put({ id: 4 }), rows.put({ id: 1, value: 'a', kind: 2 }), rows.delete(2)]);
+  replica.step();
+  assert.equal(replica.run(signUp).id, 3);
+});
+
+test('a unique index is completed before an old duplicate or an unfit row stops its backfill', () => {
+  for (const [second, reason] of [
+    ['a', /the rows 1 and 2 of rows have the same value/],
+    [{}, /row 2 of rows cannot be indexed/],
+  ] as const) {
+    const replica = replicaWith('a', second, 'c');
+    const rows = table<any>().unique('value').index('value');
+    replica.upgrade({ rows });
+    replica.step();
+    assert.throws(() => replica.step(), reason);
+
+    assert.throws(() => replica.run(() => rows.put({ id: 2, value: 'c' })), /another row/);
+    replica.run(() => rows.put({ id: 2, value: 'b' }));
+    replica.step();
+    assert.equal(replica.isBusy, false);
+    assert.equal(replica.run(() => rows.list({ orderBy: 'value' }).map(({ value }) => value)).join(), 'a,b,c');
+  }
+});
+
+test('an ordinary index that is made unique rejects duplicates without a wait', () => {
+  const replica = replicaWith('a');
+  replica.upgrade({ rows: table<any>().index('value') });
+  replica.step();
+
+  const rows = table<any>().unique('value');
+  replica.upgrade({ rows });
+  replica.run(() => rows.put({ id: 2, value: 'b' }));
+  assert.throws(() => replica.run(() => rows.put({ id: 3, value: 'a' })), /another row/);
 });
 
 test('a row migration keeps the id and the indexed fields, and uses no table', () => {
