@@ -566,6 +566,11 @@ export class Table<Row extends { id: Id }> extends Part {
   // index without fields, and every index ends with the id.
   #plan(range: Range<Row, any>): Bounds & { name: string } {
     const { where = {}, from, to, after } = range;
+
+    // A number or an empty string has no fields, and would select every row.
+    if (typeof range !== 'object' || typeof where !== 'object')
+      throw new TypeError('a range and its `where` must be objects, as in { where: { id: 7 } }');
+
     const equal = Object.keys(where);
 
     for (const part in range)

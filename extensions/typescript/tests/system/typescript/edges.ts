@@ -77,6 +77,12 @@ export const loop = command(() => {
 
 export const mail = queue<string>({ onFailure: (id, why) => void rows.put({ id, value: why }) });
 export const ring = timer((key: string) => void mail.add(key));
+export const copy = timer((key: string, value: unknown) => void copies.add([key, value]));
+export const copies = queue<[string, unknown]>({ onAnswer: ([id]) => void rows.put({ id }) });
+export const pass = command(v.tuple([v.string(), v.number()]), ([shape, size]) => {
+  const { id, value = null } = ROWS[shape as keyof typeof ROWS](size) as Row;
+  copy.set(id, 0, value);
+});
 export const schedule = command(v.string(), (key) => {
   ring.set(key, Date.now() + 10);
   return [ring.get(key), ring.cancel('other')];

@@ -81,6 +81,20 @@ test('a row that can be written can be read, updated and deleted', () => {
   }
 });
 
+test('a value that a timer or a job accepts reaches its handler', () => {
+  const app = new Simulation(edges);
+  const sizes = { deep: 999, text: 4000, bytes: 40_000, bigint: 130_000, objects: 20_000, id: 400, proxy: 0 };
+
+  for (const shape of Object.entries(sizes)) {
+    app.command('pass', shape);
+    app.advance(1);
+    const [[id]] = app.work('copies') as [[string, unknown]];
+    assert.deepEqual(app.rows('rows'), [{ id }], shape[0]);
+    app.command('clear');
+  }
+  assert.throws(() => app.command('pass', ['deep', 1001]), /more than 1000 levels deep/);
+});
+
 test('a row that could not be read again is rejected', () => {
   const app = new Simulation(edges);
   assert.throws(() => app.command('write', ['deep', 500]), /more than 500 levels deep/);

@@ -183,6 +183,23 @@ test('a range with an unknown part, or with an id in place of a row, is an error
   assert.throws(() => run(() => users.list({ after: 7 as any })), /must be a row/);
 });
 
+test('an empty or absent value finds only the rows that have it, and a bare value is no range', () => {
+  const users = table<User>().index('team', 'email');
+  const [, run] = machineOf({ users }).start();
+  const idsOf = (range: any) => run(() => users.list(range).map(({ id }) => id));
+  run(() => ['a', 'a b', 'ab'].map((team, id) => users.put({ id, team, email: 'x' })));
+
+  for (const where of [{ team: '' }, { team: undefined }, { team: 'a', email: '' }, { id: undefined }])
+    assert.deepEqual(idsOf({ where }), []);
+  assert.deepEqual(idsOf({ where: { team: 'a' } }), [0]);
+  assert.equal(
+    run(() => users.get(undefined as any)),
+    undefined,
+  );
+
+  for (const range of [7, '', { where: 7 }, { where: '' }]) assert.throws(() => idsOf(range), /must be objects/);
+});
+
 test('a handler lacks the globals that a node lacks', () => {
   const [, run] = machineOf({}).start();
   assert.deepEqual(
