@@ -34,6 +34,14 @@ function locate(dependency) {
 
 const FINGERPRINTS = '"lockstep:fingerprints"'; // a placeholder, which is replaced in the finished bundle
 const OWN = 'lockstep'; // the namespace of globals.js, so that the bundle does not contain a temporary path
+
+// Math.random() throws while modules load. These packages call it then, but need no unpredictable number: bignumber.js
+// tests how many bits it has, and core-js tells its own copies apart. Each call is replaced with a constant.
+const HARMLESS_RANDOM_CALLS = [
+  { file: /\/node_modules\/bignumber\.js\/.*\.[cm]?js$/, call: /(?<=random53bitInt = \()Math\.random\(\)/ },
+  { file: /\/node_modules\/core-js(-pure)?\/internals\/uid\.js$/, call: /(?<=postfix = )Math\.random\(\)/ },
+];
+
 const plugin = {
   name: OWN,
   setup(build) {
@@ -41,6 +49,11 @@ const plugin = {
     build.onLoad({ filter: /^/, namespace: OWN }, () => ({
       contents: readFileSync(new URL('globals.js', import.meta.url)),
     }));
+    for (const { file, call } of HARMLESS_RANDOM_CALLS) {
+      build.onLoad({ filter: file, namespace: 'file' }, ({ path }) => ({
+        contents: readFileSync(path, 'utf8').replace(call, '0.123456789'),
+      }));
+    }
     build.onLoad({ filter: /^/, namespace: 'file' }, ({ path }) => {
       if (!path.includes('/node_modules/')) noteInput(path);
     });

@@ -86,7 +86,7 @@ for (const type of [Array, Date, JSON, Map, Math, Number, Object, RegExp, Set, S
   [type, type.prototype ?? {}].forEach(Object.getOwnPropertyDescriptors);
 
 // 21 + 32 random bits fill the mantissa of a double.
-Math.random = () => ((host.random() >>> 11) * 2 ** 32 + host.random()) / 2 ** 53;
+Math.random = () => ((host.random('Math.random()') >>> 11) * 2 ** 32 + host.random('Math.random()')) / 2 ** 53;
 
 function bytesOf(data) {
   if (ArrayBuffer.isView(data)) return new Uint8Array(data.buffer, data.byteOffset, data.byteLength);
@@ -99,14 +99,14 @@ const crypto = {
     if (!/int/i.test(array[Symbol.toStringTag])) throw new TypeError('the argument must be a typed array of integers');
 
     const bytes = bytesOf(array);
-    for (let at = 0; at < bytes.length; at++) bytes[at] = host.secretRandom();
+    for (let at = 0; at < bytes.length; at++) bytes[at] = host.random('crypto');
     return array;
   },
 
   // Version 4: x is any hexadecimal digit, and y is 8, 9, a or b.
   randomUUID: () =>
     'xxxxxxxx-xxxx-4xxx-yxxx-xxxxxxxxxxxx'.replace(/[xy]/g, (place) =>
-      (place === 'x' ? host.secretRandom() & 15 : (host.secretRandom() & 3) | 8).toString(16),
+      (place === 'x' ? host.random('crypto') & 15 : (host.random('crypto') & 3) | 8).toString(16),
     ),
 };
 

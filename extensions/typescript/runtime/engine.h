@@ -54,6 +54,7 @@ JSValue host_new_object(JSContext *js);
  * call. */
 void random_begin(struct lockstep_bytes subject);
 
+/* Only within a call: the modules' top level runs before the secret is known. */
 uint32_t random_next(void);
 
 #endif

@@ -322,20 +322,17 @@ static JSValue host_log_for_author(JSContext *js, JSValueConst self, int count, 
     return JS_UNDEFINED;
 }
 
+/* The argument names the caller, for the error. */
 static JSValue host_random(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
 {
-    (void)self, (void)count, (void)arguments;
-    return JS_NewUint32(js, random_next());
-}
+    (void)self, (void)count;
+    if (engine_state != NULL) return JS_NewUint32(js, random_next());
 
-/* For `crypto`, whose numbers must be unpredictable. */
-static JSValue host_secret_random(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
-{
-    if (engine_state != NULL) return host_random(js, self, count, arguments);
-
-    return JS_ThrowTypeError(js, "crypto works only in a handler, because top-level code would get the same numbers "
-                                 "in every cluster; create a key in init() and store it in a table, or load the "
-                                 "package with require() in the handler");
+    return JS_ThrowTypeError(js,
+                             "%s works only in a handler, because top-level code would get the same numbers in every "
+                             "cluster; create a key in init() and store it in a table, or load the package with "
+                             "require() in the handler",
+                             JS_ToCString(js, arguments[0]));
 }
 
 /* A string's UTF-8 as an ArrayBuffer. */
@@ -399,8 +396,7 @@ JSValue host_new_object(JSContext *js)
         {"stop", host_stop, 1},
         {"log", host_log, 1},
         {"logForAuthor", host_log_for_author, 1},
-        {"random", host_random, 0},
-        {"secretRandom", host_secret_random, 0},
+        {"random", host_random, 1},
         {"encode", host_encode, 1},
         {"decode", host_decode, 2},
     };

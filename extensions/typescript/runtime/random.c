@@ -69,10 +69,6 @@ static void random_absorb(const void *bytes, size_t count)
  * bytes. */
 static void random_make_key(void)
 {
-    /* The modules' top level runs before the secret is known, and uses a zero key. Only Math.random() works there. */
-    memset(generator.key, 0, sizeof generator.key);
-    if (engine_state == NULL) return;
-
     /* Including the subject's length keeps its zero padding unambiguous. */
     const uint64_t call[] = {engine_state->command->position, engine_state->command->time_ns, generator.subject.count};
     memcpy(generator.key, engine_state->host->secret, sizeof generator.key);

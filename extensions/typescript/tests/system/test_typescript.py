@@ -66,17 +66,24 @@ class Engine(Project):
         self.assertRegex(self.machine("check", file), r"\Avandal \S+, managed machine: 0 errors\n\Z")
         self.assertNotRegex(self.succeed("nm", "--undefined-only", file), r"\b(sin|pow|exp|gettimeofday|localtime_r)\b")
 
-    def test_crypto_throws_at_the_top_level_but_works_in_a_schema_and_in_a_required_package(self):
-        pathlib.Path(self.directory, "eager.js").write_text("export const id = crypto.randomUUID();")
+    def test_random_numbers_throw_at_the_top_level_but_work_in_a_schema_and_in_a_required_package(self):
+        pathlib.Path(self.directory, "eager.js").write_text("export const id = Math.random() && crypto.randomUUID();")
         source = """import * as z from 'zod';
-            const errors = [() => crypto.randomUUID(), () => crypto.getRandomValues(new Uint8Array(1))].map((call) => {
+            import BigNumber from 'bignumber.js';
+            import uid from 'core-js-pure/internals/uid';
+            const calls = [() => crypto.randomUUID(), () => crypto.getRandomValues(new Uint8Array(1)), Math.random];
+            const errors = calls.map((call) => {
               try { return call(); } catch (error) { return String(error); }
             });
             export const top = command(() => errors);
             export const filled = command(z.object({ id: z.string().default(() => crypto.randomUUID()) }), (a) => a.id);
+            export const imported = command(() => uid('a') && BigNumber.random(20).toFixed());
             export const required = command(() => require('./eager.js').id);"""
 
-        top, *ids = self.replies(self.build("ids", HEAD + source), "top", *["filled {}", "required"] * 2)
+        lines = ["top", "imported", "imported", *["filled {}", "required"] * 2]
+        top, first, second, *ids = self.replies(self.build("ids", HEAD + source), *lines)
+        self.assertNotEqual(float(json.loads(first)), float(json.loads(second)))
+        self.assertIn("TypeError: Math.random() works only in a handler", top)
         self.assertEqual(top.count("TypeError: crypto works only in a handler"), 2)
         self.assertEqual(len({uuid.UUID(json.loads(text)) for text in ids}), 4)
 

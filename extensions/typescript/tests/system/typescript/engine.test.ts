@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // The production engine, through a Simulation. Needs `--import lockstep-machine/register`.
 import assert from 'node:assert/strict';
+import { createCipheriv } from 'node:crypto';
 import { test } from 'node:test';
 import { Simulation } from 'lockstep-machine/testing';
 import * as differential from './differential.js';
@@ -53,6 +54,22 @@ test('random numbers differ between commands, and repeat in another simulation',
   const first = app.command('random');
   assert.notEqual(app.command('random'), first);
   assert.equal(new Simulation(edges).command('random'), first);
+});
+
+test('random numbers are a cascade of ChaCha20 over the secret, the position, the time and the command', () => {
+  const app = new Simulation(edges);
+  const block = (key: Buffer, input: Buffer) => createCipheriv('chacha20', key, input).update(Buffer.alloc(32));
+
+  // A simulation's secret is zero, and init() has the first position.
+  const call = Buffer.alloc(48);
+  call.writeBigUInt64LE(2n, 0);
+  call.writeBigUInt64LE(BigInt(app.now.getTime()) * 1_000_000n, 8);
+  call.writeBigUInt64LE(BigInt(call.write('random', 32)), 16);
+
+  let key = Buffer.alloc(32);
+  for (let at = 0; at < call.length; at += 16) key = block(key, call.subarray(at, at + 16));
+  const words = block(key, Buffer.alloc(16));
+  assert.equal(app.command('random'), ((words.readUInt32LE(0) >>> 11) * 2 ** 32 + words.readUInt32LE(4)) / 2 ** 53);
 });
 
 test('timers and jobs reach their handlers, also after an upgrade', () => {

@@ -8,7 +8,7 @@ export const notes = table<{ id: string; value: unknown }>().watchable();
 const note = (id: string, value: unknown) => notes.put({ id, value }).value;
 const vandalise = (act: () => unknown) => command(() => note('vandal', note('vandal', 'begun') && act()));
 let count = 0;
-const atStart = [Date.now(), Math.floor(Math.random() * 2 ** 21)];
+const atStart = Date.now();
 
 function inner(row: any) {
   return row.absent.field;
@@ -70,7 +70,7 @@ export const variable = command(() => [
   ((Array.prototype as any).mark = ((Array.prototype as any).mark ?? 0) + 1),
 ]);
 export const peek = query(() => ++count);
-export const clock = command(() => [new Date().getHours(), Date.now(), ...atStart]);
+export const clock = command(() => [new Date().getHours(), Date.now(), atStart]);
 export const random = command(() => note('random', [Math.random(), Math.random(), crypto.randomUUID(), nanoid()]));
 export const math = command(() =>
   note('math', [Math.sin(1e22), Math.exp(1), 1.1 ** 7.3, Math.log(10), Math.tanh(0.5)]),
