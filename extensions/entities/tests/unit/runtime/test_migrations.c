@@ -206,6 +206,24 @@ TEST(a_new_index_is_rejected_until_it_is_complete)
     check_events(0);
 }
 
+TEST(a_backfill_advances_in_every_tick_beside_a_backlog_of_timers)
+{
+    static const struct lockstep_rule busy_rules[] = {SET_RULES, LOCKSTEP_AFTER(LOCKSTEP_SECONDS(1), 0, NULL, 0), {0}};
+    UPGRADE(first, .indexes = "price", .rules = busy_rules);
+    tick_while_due();
+    UPGRADE(first, .indexes = "price, note", .rules = busy_rules);
+
+    /* Each tick has turns for only a few of the timers, and those are due again in the next. */
+    for (unsigned i = 0; i <= SEATS / STEP; i++) {
+        ck_assert_uint_eq(count_backfills(), 1);
+        version->machine.time_ns += LOCKSTEP_SECONDS(1);
+        tick();
+        ck_assert_uint_le(version->table.due_ns(version->machine.machine), version->machine.time_ns + 1);
+    }
+
+    ck_assert_uint_eq(count_in(".list seat {\"by\":\"note\",\"equal\":7}", "seat/"), SEATS);
+}
+
 TEST(a_second_upgrade_during_the_backfill_applies_both_conversions_in_order)
 {
     UPGRADE(renamed, .renamed = "price->cost", .dropped = "note", .indexes = "cost");
