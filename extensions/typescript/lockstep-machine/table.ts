@@ -481,8 +481,8 @@ export class Table<Row extends { id: Id }> extends Part {
     if (duplicate) refuse(`another row of ${this.name} has ${duplicate}`);
   }
 
-  // An incomplete index cannot tell whether a key is free, so a write that adds one must wait (TS8). A blocking migration
-  // cannot wait. The backfill verifies its rows afterwards.
+  // An incomplete index cannot tell whether a key is free, so a write that adds one must wait (TS8). A blocking
+  // migration cannot wait. The backfill verifies its rows afterwards.
   #checkIncompleteUnique(backfill: Backfill, index: Index, row: Row, key: string, oldText: string | undefined): void {
     if (present.isMigrating || isExempt(index, row)) return;
 
