@@ -60,6 +60,11 @@ static uint64_t direct_key_retention_ns(void *context)
     return ((struct direct *)context)->key_retention_ns;
 }
 
+static int direct_is_substitute(void *context)
+{
+    return ((struct direct *)context)->is_substitute;
+}
+
 void direct_open(struct direct *direct, const struct lockstep_machine *table)
 {
     memset(direct, 0, offsetof(struct direct, reply) + 1);
@@ -76,7 +81,8 @@ void direct_open(struct direct *direct, const struct lockstep_machine *table)
                                           .definition = table->definition,
                                           .first_quota_bytes = LOCKSTEP_QUOTA_BYTES_DEFAULT,
                                           .secret = secret,
-                                          .key_retention_ns = direct_key_retention_ns};
+                                          .key_retention_ns = direct_key_retention_ns,
+                                          .is_substitute = direct_is_substitute};
     direct->batch = (struct lockstep_batch){.size = sizeof direct->batch, .next = take};
     direct->replies = (struct lockstep_replies){.size = sizeof direct->replies, .answer = answer};
     if (runtime_of(table)->uses_map) {
@@ -413,7 +419,8 @@ int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, si
                       .version = direct->written_by != NULL ? direct->written_by : direct->table->version,
                       .explain = source_explain,
                       .checks_pending_work = direct->checks_work,
-                      .warn = direct->checks_work ? source_warn : NULL},
+                      .warn = direct->checks_work ? source_warn : NULL,
+                      .is_restart = direct->is_restart},
         .direct = direct,
         .at = bytes,
         .left = count,

@@ -30,6 +30,8 @@ struct direct {
     int recalled;              /* the enum runtime_key of the last request */
     bool checks_work;          /* the next restore is part of a dry run that was not forced */
     const char *written_by;    /* the version that wrote the next snapshot to restore; NULL = the same */
+    bool is_restart;           /* of the next restore */
+    bool is_substitute;        /* of the host */
     char warning[384];         /* from restore(), if checks_work */
     uint64_t progress;         /* calls of host->progress() */
 

@@ -1,13 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
+dep_items_rig = declare_dependency(
+  link_with: static_library('items_rig', 'items_rig.c', dependencies: [dep_statemachine, dep_direct, dep_unit]),
+  dependencies: [dep_direct, dep_unit],
+)
 foreach name, dependencies : {
   'confinement': dep_unit,
   'keys': dep_unit,
   'mailbox': dep_unit_threads,
   'managed': [dep_direct, dep_heap, dep_unit],
   'layers': [dep_sim, dep_unit, declare_dependency(link_args: '-Wl,--wrap=sstable_at')],
-  'managed_indexes': [dep_direct, dep_unit],
+  'managed_indexes': dep_items_rig,
   'managed_json': [dep_shapes, dep_unit],
   'managed_operator': [dep_direct, dep_unit],
+  'managed_scans': dep_items_rig,
+  'managed_table_model': dep_items_rig,
   'managed_tables': [dep_direct, dep_unit],
   'managed_tokens': [dep_crypto, dep_direct, dep_unit],
   'memtable': [dep_heap, dep_unit, declare_dependency(link_args: '-Wl,--wrap=madvise')],

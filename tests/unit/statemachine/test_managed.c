@@ -81,6 +81,7 @@ static int script_run(struct lockstep_state *state, const char *script)
         STEP("timers")
         for (int i = 0; i < number; i++) lockstep_timer_set(state, lockstep_format(state, "%d", i), 500, b);
         STEP("job")(void) lockstep_printf(state, "%s ", lockstep_job(state, first, b));
+        STEP("id")(void) lockstep_printf(state, "%llu ", (unsigned long long)lockstep_new_id(state));
         STEP("starve") heap_countdown = (unsigned)number;
         STEP("client")(void) lockstep_printf(state, "%s at %d", state->command->client, (int)state->command->time_ns);
         STEP("reject") return lockstep_reject(state, number, second);
@@ -438,6 +439,23 @@ TEST(a_large_call_leaves_no_memory_behind)
         "put a *2000000, emit e *1000000, emit e *1000000, emit e *1000000, emit e *1000000, emit e *1000000, return 1",
         1, "");
     ck_assert_int_lt(heap_bytes - before_bytes, 10000);
+}
+
+TEST(ids_rise_within_a_command_across_a_restart_and_when_the_time_goes_back)
+{
+    says("id, id", 0, "1000000000000000 1000000000000001 ");
+    says("id, reject 5 no", 5, "no");
+    says("id", 0, "1000000000000002 ");
+    ck_assert_int_eq(direct_ask(&machine, "id"), LOCKSTEP_READ_ONLY);
+
+    machine.time_ns = LOCKSTEP_SECONDS(1800000000);
+    says("id", 0, "1800000000000000 ");
+    ck_assert_int_eq(restart(&scripted, NULL), 0);
+    machine.time_ns = LOCKSTEP_SECONDS(1700000000);
+    says("id", 0, "1800000000000001 ");
+
+    machine.time_ns = UINT64_MAX / 2;
+    says("id, id", 0, "8000000000000000 8000000000000001 ");
 }
 
 /* --- MS13: timers --- */
