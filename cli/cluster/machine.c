@@ -318,14 +318,6 @@ static int action_find_version(struct action *a, const char *prefix)
                     "%.64s is not a file, and %s has no such version", prefix, a->node->node);
 }
 
-/* Whether the leader may run lockstep 0.5, which accepts a version without convert() silently. */
-static bool members_include_level_500(const Lockstep__V1__DescribeMachineResponse *node)
-{
-    for (size_t i = 0; i < node->n_members; i++)
-        if (node->members[i]->heard && node->members[i]->format_level <= 500) return true;
-    return false;
-}
-
 /* Report how the upgrade treats the map before anything changes. The leader's plan reports a missing convert(). */
 static int action_announce_map(struct action *a)
 {
@@ -344,10 +336,6 @@ static int action_announce_map(struct action *a)
         fprintf(stderr, "note: convert() of version %s gets the map of version %s\n", new, old);
     } else {
         a->map = "no_convert";
-        if (!members_include_level_500(a->node)) return EXIT_OK;
-
-        fprintf(stderr, "warning: version %s has no convert(), so it takes the map of version %s as it is\n", new, old);
-        return cli_confirm(a->cli, CONFIRM, a->node->cluster);
     }
     return EXIT_OK;
 }

@@ -135,7 +135,7 @@ static int tables_check_page(const struct entity_client *client, const struct ro
     if (!is_pinned || client->result.index == pages->index) return EXIT_OK;
     return cli_fail(client->cli, EXIT_FAILED, "list", EXPORT_ADVICE,
                     "the export is incomplete, because the state has changed and the node has no copy of the earlier "
-                    "one: the leader has changed, the export was suspended, or the node runs lockstep 0.5");
+                    "one: the leader has changed, or the export was suspended");
 }
 
 static int tables_send_rows(const struct cli *cli, struct row_pages *pages, bool waits)

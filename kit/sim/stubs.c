@@ -23,8 +23,7 @@ void stubs_open(struct world *world)
     memset(stubs, 0, sizeof *stubs);
     random_seed(&stubs->random, world->plan.seed ^ UINT64_C(0x73747562));
     stubs->due_ns = world->plan.has_stubs ? world->now_ns : SIM_NEVER;
-    stubs->retention_ns_min =
-        world->plan.format_level < FORMAT_LEVEL ? world->plan.sessions.expiry_ns : KEY_RETENTION_S_DEFAULT * SIM_S;
+    stubs->retention_ns_min = KEY_RETENTION_S_DEFAULT * SIM_S;
 }
 
 /* A date by a clock that is right, a little or a minute off, or just within what counts as a date. */

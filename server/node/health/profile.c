@@ -30,7 +30,6 @@ struct fault_message {
     char method[128];
 };
 static_assert(sizeof(struct fault_message) == 144, "the size on the wire");
-enum { FAULT_MESSAGE_LEVEL = 600 };
 
 struct fault_streak {
     uint64_t faults, last_ns;
@@ -276,9 +275,8 @@ static void profile_share_faults(struct health *health)
         const bool awaits_frames = view->is_resolving && call->backtrace.offsets[0] != 0 && !call->has_frames;
         if (call->is_shared || call->method->key.kind != PROFILE_QUERY || awaits_frames) continue;
 
-        /* An older member would count the message as malformed. */
         call->is_shared = true;
-        if (node_format_level(&health->replication) >= FAULT_MESSAGE_LEVEL) profile_send_fault(health, call);
+        profile_send_fault(health, call);
     }
 }
 

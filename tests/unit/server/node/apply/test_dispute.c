@@ -87,10 +87,10 @@ TEST(a_member_and_its_replacement_are_named_once)
     expect_words(warnings_of(2), "no majority agrees");
 }
 
-/* _i: 0 = the state machine is plain; 1 = the cluster has the previous format level */
+/* _i: 0 = the state machine is plain; 1 = the cluster has format level 500 */
 TEST_LOOP(calls_are_served_if_the_hash_or_an_older_build_may_be_to_blame, 0, 2)
 {
-    begin_with((struct cluster_options){.trusts_hash = _i == 1, .format_level = _i == 1 ? FORMAT_LEVEL_MIN : 0});
+    begin_with((struct cluster_options){.trusts_hash = _i == 1, .format_level = _i == 1 ? 500 : 0});
     begin_dispute();
 
     expect_words(warnings_of(leader), "no majority agrees");

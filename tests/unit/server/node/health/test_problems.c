@@ -417,7 +417,7 @@ static void just_upgraded(bool on)
     finish();
     cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = 1});
     for (unsigned i = 0; i < node_count; i++) {
-        cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL_MIN, FORMAT_LEVEL_MIN}});
+        cluster_build_install(cluster, i, (struct node_build){.levels = {500, 500}});
         start_node(i);
         cluster_build_install(cluster, i, (struct node_build){0});
     }

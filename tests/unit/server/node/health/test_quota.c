@@ -92,6 +92,14 @@ static void begin_lowered(unsigned nodes, uint32_t level)
         cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL_OLDEST, level}});
         start_node(i);
     }
+
+    /* The builds of an older level cannot be peers of this one, so such a cluster continues unfinalized. */
+    if (level < FORMAT_LEVEL_MIN) {
+        ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+        for (unsigned i = 0; i < nodes; i++)
+            cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL_OLDEST, FORMAT_LEVEL_MIN}});
+        power_cut_everywhere();
+    }
     leader = leader_of(cluster);
 
     for (unsigned k = 0; k < VALUE_COUNT; k++) ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);

@@ -23,20 +23,22 @@ static int set_retention(uint32_t seconds)
                    (struct node_machine_request){.action = NODE_MACHINE_KEY_RETENTION, .key_retention_s = seconds});
 }
 
+enum { LEVEL_WITHOUT_RETENTION = 500 };
+
 static void install_builds(uint32_t level)
 {
     for (unsigned i = 0; i < node_count; i++)
-        cluster_build_install(cluster, i, (struct node_build){.levels = {FORMAT_LEVEL_MIN, level}});
+        cluster_build_install(cluster, i, (struct node_build){.levels = {LEVEL_WITHOUT_RETENTION, level}});
 }
 
-/* A cluster that was bootstrapped at the previous level, and is ready to be finalized. */
+/* A cluster that was bootstrapped by lockstep 0.5, and is ready to be finalized. */
 static void begin_upgraded(void)
 {
     struct cluster_options options = {
         .nodes = node_count = 3, .seed = unit_seed(1), .sessions = cluster_session_limits()};
     options.sessions.keys_max = 4;
     cluster = cluster_open(&options);
-    install_builds(FORMAT_LEVEL_MIN);
+    install_builds(LEVEL_WITHOUT_RETENTION);
     for (unsigned i = 0; i < node_count; i++) start_node(i);
     ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
 
