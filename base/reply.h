@@ -22,6 +22,8 @@ struct reply {
     size_t body_bytes;
     bool is_repeated; /* the answer is that of an earlier copy */
     bool is_partial;  /* H15: further answers to the same query follow */
+    /* The rejection holds only for this copy of the command. No key remembers it, so a later copy may be applied. */
+    bool is_provisional;
 };
 
 #endif

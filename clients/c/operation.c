@@ -974,7 +974,7 @@ static void operation_retry(struct operation *operation, const struct attempt *f
     uint64_t now_ns = client_now_ns();
 
     /* Back-pressure: stay with this node, and wait at least as long as it asks. */
-    if (failed->error == LOCKSTEP_EFULL) {
+    if (failed->error == LOCKSTEP_EFULL || failed->retry_after_ms != 0) {
         sleep_until(operation, client_retry_due_ns(&operation->backoff_ms, failed->retry_after_ms, now_ns));
         return;
     }

@@ -34,7 +34,8 @@ static inline size_t answer_write(uint8_t *place, const struct reply *reply, con
                                    .index = reply->index,
                                    .position = reply->position,
                                    .code = reply->code,
-                                   .error = (int16_t)reply->error};
+                                   .error = (int16_t)reply->error,
+                                   .is_provisional = reply->is_provisional};
 
     uint8_t *body = place + sizeof record;
     if (reply->body_bytes > 0 && reply->body != body) memcpy(body, reply->body, reply->body_bytes);

@@ -300,7 +300,8 @@ struct answer_record {
     log_position position; /* where the command was first applied */
     int32_t code;
     int16_t error;
-    uint16_t duration_bytes; /* the size of the query_ns that follows the reply; 0 = none */
+    uint8_t duration_bytes; /* the size of the query_ns that follows the reply; 0 = none */
+    uint8_t is_provisional; /* as in struct reply */
 };
 
 /* A record in `events` counts only when applied_position has reached the record's position (W2). */

@@ -102,7 +102,7 @@ static void run_query(struct runner *runner, const struct query_record *record, 
 /* Append the duration of a query to its answer, which has the size `bytes`. Returns the new size. */
 static size_t answer_add_duration(uint8_t *place, size_t bytes, uint64_t query_ns)
 {
-    const uint16_t added = sizeof query_ns;
+    const uint8_t added = sizeof query_ns;
     memcpy(place + offsetof(struct answer_record, duration_bytes), &added, sizeof added);
     memcpy(place + bytes, &query_ns, added);
     return bytes + added;

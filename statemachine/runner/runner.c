@@ -42,6 +42,8 @@ static_assert((int)LOCKSTEP_TICK == COMMAND_TICK && (int)LOCKSTEP_TICK_AFTER_SKI
               "the machine sees the kinds of the log");
 static_assert(LOCKSTEP_SECRET_BYTES == CONFIGURATION_SECRET_BYTES, "the machine gets the whole secret");
 
+enum { PROVISIONAL_FORMAT_LEVEL = 700 }; /* an older runner stores every rejection under the command's key */
+
 /* --- published values --- */
 
 static uint64_t machine_cluster_id(void *context)
@@ -391,6 +393,15 @@ static bool command_admit_key(struct runner *runner, struct reply *ret)
     return is_new;
 }
 
+/* Whether the managed runtime only asks for the command to be sent again, because an index is incomplete (E11).
+ * A session must keep the order of its commands, so it stores this rejection like any other. */
+static bool rejection_is_provisional(const struct runner *runner, int32_t code)
+{
+    const uint64_t session = runner->run.command.session;
+    return code == LOCKSTEP_NOT_YET && runner->runtime->kind == RUNTIME_MANAGED &&
+           runner->format_level >= PROVISIONAL_FORMAT_LEVEL && (session == 0 || session_is_key(session));
+}
+
 /* Implements lockstep_replies.answer during apply(). The answer is stored for retries and mixed into the reply hash,
  * but the node does not see it until the command is finished. */
 static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
@@ -425,7 +436,9 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
         .position = run->command.position,
         .body = bytes,
         .body_bytes = (uint32_t)bytes_count,
+        .is_provisional = rejection_is_provisional(runner, code),
     };
+    run->leaves_key |= answer.is_provisional;
 
     if (code == 0 && run->command.kind == COMMAND_MACHINE && runner->profile.quick_counter != NULL)
         profile_counter_add(runner->profile.quick_counter, 1);

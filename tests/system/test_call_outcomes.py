@@ -28,6 +28,8 @@ NO_LEADER = answer("UNAVAILABLE", outcome="not-appended")
 BUSY = answer("RESOURCE_EXHAUSTED", outcome="not-appended", retry_after_ms=20)
 BUSY_FOR_LONG = BUSY.plus(retry_after_ms=HOUR * 1000)
 BUSY_AFTER_OWN_RETRY = answer("RESOURCE_EXHAUSTED", retry_after_ms=HOUR * 1000)
+NOT_YET = answer("UNAVAILABLE", outcome="not-appended", retry_after_ms=20)
+NOT_YET_FOR_LONG = NOT_YET.plus(retry_after_ms=HOUR * 1000)
 DENIED = answer("PERMISSION_DENIED", outcome="not-appended")
 NO_METHOD = answer("UNIMPLEMENTED", outcome="not-appended")
 QUARANTINED = answer("INVALID_ARGUMENT", outcome="not-appended", cause="machine")
@@ -57,13 +59,16 @@ CASES = {
     "an answer": Row([APPLIED], "applied"),
     "failures are retried": Row([DROPPED, LEADER_LOST, PROPOSAL_LOST, TIMED_OUT, NO_LEADER, APPLIED], "applied"),
     "back-pressure is retried": Row([BUSY, BUSY, BUSY, BUSY, APPLIED], "applied"),
+    "an incomplete index is retried": Row([NOT_YET, NOT_YET, APPLIED], "applied"),
     "the caller's key is sent": Row([LEADER_LOST, APPLIED], "applied", key="order-1"),
     # Rejections alone prove that nothing was applied.
     "a final rejection": Row([NO_LEADER, BUSY, DENIED], "not applied", "PERMISSION_DENIED"),
     "no such method": Row([NO_METHOD], "not applied", "UNIMPLEMENTED"),
     "quarantined": Row([QUARANTINED], "not applied", "INVALID_ARGUMENT"),
     "busy beyond the deadline": Row([BUSY_FOR_LONG], "not applied", "RESOURCE_EXHAUSTED"),
+    "incomplete beyond the deadline": Row([NOT_YET_FOR_LONG], "not applied", "UNAVAILABLE"),
     # No rejection erases an unknown outcome.
+    "dropped, then incomplete": Row([DROPPED, NOT_YET_FOR_LONG], "unknown", "UNAVAILABLE"),
     "dropped, then busy": Row([DROPPED, BUSY_FOR_LONG], "unknown", "UNAVAILABLE"),
     "lost, then denied": Row([LEADER_LOST, NO_LEADER, DENIED], "unknown", "UNAVAILABLE"),
     "timed out, then no such method": Row([TIMED_OUT, NO_METHOD], "unknown", "UNAVAILABLE"),

@@ -381,6 +381,10 @@ void call_fail_full(struct call *call, const char *message);
 /* End the call because its client has reached this limit. Nothing was appended. */
 void call_fail_quota(struct call *call, enum quota_kind kind);
 
+/* End the call with a provisional rejection: ask the client to send the same command again, with the same key. A call
+ * with an idempotency key must end in this way, because another copy of its command may still be applied. */
+void call_fail_provisionally(struct call *call, const struct reply *reply);
+
 /* keys.c: end the call with an error of sessions_judge_key() that has SESSIONS_CODE_KEY, other than EINVAL. */
 void call_fail_for_key(struct call *call, const struct reply *reply);
 

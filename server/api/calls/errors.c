@@ -3,8 +3,8 @@
  *
  * After a failure, a client must know whether sending the command again is safe. The gRPC status cannot tell,
  * because UNAVAILABLE may occur both before and after the command reaches the log. Only the trailer
- * `lockstep-outcome: not-appended` proves that a command is in no log. Other trailers name the leader or suggest a
- * back-off. The message is for people, and no client should parse the wording. */
+ * `lockstep-outcome: not-appended` proves that an attempt has had no effect, and never will. Other trailers name the
+ * leader or suggest a back-off. The message is for people, and no client should parse the wording. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -294,6 +294,21 @@ void call_fail_full(struct call *call, const char *message)
 {
     const struct grpc_pair pairs[] = {{slice_of("lockstep-retry-after-ms"), slice_of("1000")}, call_not_appended};
     call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, message, pairs, 2);
+}
+
+void call_fail_provisionally(struct call *call, const struct reply *reply)
+{
+    /* Each attempt goes through the log, and a build takes seconds, so the pause is not short. */
+    const struct grpc_pair pairs[] = {{slice_of("lockstep-retry-after-ms"), slice_of("500")}, call_not_appended};
+    char why[API_ERROR_TEXT_BYTES_MAX / 2], text[API_ERROR_TEXT_BYTES_MAX];
+    text_printable(why, sizeof why, reply->body, reply->body_bytes);
+
+    /* The reason is the runtime's, which knows only of this copy. Its advice follows a semicolon. */
+    text_format(text, sizeof text, "%.*s; %s", (int)strcspn(why, ";"), why,
+                call->may_be_applied ? "an earlier attempt may still be applied, so try again with the same "
+                                       "idempotency-key"
+                                     : "try again");
+    call_finish_with(call, GRPC_UNAVAILABLE, text, pairs, 2);
 }
 
 void call_fail_quota(struct call *call, enum quota_kind kind)

@@ -75,6 +75,8 @@ static void propose_answered(struct call *call, const struct reply *outcome)
 {
     if (outcome->error != 0) {
         if (!retry_handles(call, outcome)) call_fail_reply(call, outcome, "the command");
+    } else if (outcome->is_provisional && call->key.seq != 0) {
+        call_fail_provisionally(call, outcome);
     } else if (call_is_http(call)) {
         call->carrier->reply(call, outcome);
     } else {

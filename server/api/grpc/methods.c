@@ -426,6 +426,8 @@ void method_call_answered(struct call *call, const struct reply *answer)
 
     if (answer->error != 0)
         method_call_failed(call, answer);
+    else if (answer->is_provisional)
+        call_fail_provisionally(call, answer);
     else
         method_call_handle_answer(call, answer, true);
 }

@@ -161,6 +161,8 @@ static void service_call_refuse(struct call *call, int32_t returned, struct lock
         status = GRPC_RESOURCE_EXHAUSTED;
     else if (code == LOCKSTEP_FAULTED || code == LOCKSTEP_READ_ONLY)
         status = GRPC_INTERNAL;
+    else if (code == LOCKSTEP_NOT_YET)
+        status = GRPC_FAILED_PRECONDITION;
     else if ((int32_t)status != code)
         snprintf(number, sizeof number, "code %" PRId32 ": ", code);
 
@@ -550,6 +552,9 @@ static void service_call_applied(struct call *call, const struct reply *outcome)
         service_call_fail_pipeline(call);
     } else if (outcome->error != 0) {
         service_call_retry_or_fail(service_call, outcome);
+    } else if (outcome->is_provisional && !service_call->streams_requests) {
+        /* In a stream, the retry would come after later commands, so there the rejection is final. */
+        call_fail_provisionally(call, outcome);
     } else if (outcome->code == GRPC_UNIMPLEMENTED && outcome->body_bytes == 0) { /* the runner sends no text (U12) */
         service_call_refuse(call, outcome->code,
                             lockstep_text("this version of the state machine has no such command"));

@@ -324,6 +324,7 @@ raft_index entry_configuration(struct runner_rig *rig, uint64_t cluster_id)
     struct configuration c = {.level = DURABILITY_LEVEL_FSYNC, .cluster_id = cluster_id, .member_count = 1};
     c.incarnation = cluster_id != 0;
     c.machine = rig->record;
+    c.format_level = rig->format_level;
     c.members[0] = (struct configuration_member){
         .id = 1, .role = CONFIGURATION_VOTER, .name = "n1", .client = "h:1", .peer = "h:2"};
     uint8_t bytes[CONFIGURATION_BYTES_MAX];

@@ -468,6 +468,122 @@ TEST(a_late_copy_of_a_message_that_the_quota_has_refused_is_not_applied)
     rig_close(&rig);
 }
 
+/* A state machine that rejects every command until its index is complete. */
+static struct builder {
+    bool is_complete;
+    unsigned applied;
+} builder;
+
+static int builder_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    (void)machine;
+    while (batch->next(batch) != NULL) {
+        if (builder.is_complete)
+            builder.applied++;
+        else
+            replies->answer(replies, LOCKSTEP_REJECT, LOCKSTEP_NOT_YET, NULL, 0);
+    }
+    return 0;
+}
+
+static void start_builder(enum runtime_kind kind, uint32_t format_level)
+{
+    static const struct lockstep_managed definition = {.size = sizeof definition};
+    static struct lockstep_runtime runtime;
+    runtime = (struct lockstep_runtime){.size = sizeof runtime, .kind = kind};
+    builder = (struct builder){};
+
+    rig_open(&rig);
+    rig.machine.apply = builder_apply;
+    rig.machine.runtime = &runtime;
+    rig.machine.definition = &definition;
+    rig.setup.format_level = format_level;
+    rig.setup.key_retention_s = 600;
+    rig_start(&rig);
+    rig.channel.board->answer_from = 1;
+}
+
+static void expect_answer(int32_t code, bool is_repeated, bool is_provisional)
+{
+    run();
+    ck_assert(rig_answer(&rig, &answer));
+    ck_assert_int_eq(answer.reply.error, 0);
+    ck_assert_int_eq(answer.reply.code, code);
+    ck_assert_int_eq(answer.reply.is_repeated, is_repeated);
+    ck_assert_int_eq(answer.reply.is_provisional, is_provisional);
+}
+
+/* _i: 0 = an ordinary key; 1 = a dated key */
+TEST_LOOP(no_key_remembers_that_an_index_was_incomplete, 0, 2) /* E11 */
+{
+    struct key_id key = key_id_of("", "a", 1);
+    if (_i == 1) key.seq = UINT64_C(1) << KEY_DATE_SHIFT;
+    ck_assert_int_eq(key_seq_is_dated(key.seq), _i);
+    start_builder(RUNTIME_MANAGED, FORMAT_LEVEL);
+
+    for (int copy = 0; copy < 2; copy++) {
+        put_with_key(key);
+        expect_answer(LOCKSTEP_NOT_YET, false, true);
+    }
+    ck_assert_uint_eq(rig_status(&rig).keys, 0);
+
+    builder.is_complete = true;
+    for (int copy = 0; copy < 2; copy++) {
+        put_with_key(key);
+        expect_answer(0, copy > 0, false);
+    }
+    ck_assert_uint_eq(builder.applied, 1);
+    rig_close(&rig);
+}
+
+TEST(a_key_from_before_level_700_keeps_that_rejection_also_afterwards) /* U9 */
+{
+    const struct key_id before = key_id_of("", "a", 1), after = key_id_of("", "b", 1);
+    start_builder(RUNTIME_MANAGED, 600);
+
+    put_with_key(before);
+    expect_answer(LOCKSTEP_NOT_YET, false, false);
+    put(0, 0, 0, "message");
+    expect_answer(LOCKSTEP_NOT_YET, false, false);
+
+    rig.format_level = 700;
+    entry_configuration(&rig, 0);
+    put_with_key(before);
+    expect_answer(LOCKSTEP_NOT_YET, true, false);
+    put_with_key(after);
+    expect_answer(LOCKSTEP_NOT_YET, false, true);
+    put(0, 0, 0, "message");
+    expect_answer(LOCKSTEP_NOT_YET, false, true);
+    rig_close(&rig);
+}
+
+TEST(a_session_remembers_that_an_index_was_incomplete) /* E10 */
+{
+    start_builder(RUNTIME_MANAGED, FORMAT_LEVEL);
+    const log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
+    expect_answer(0, false, false);
+
+    put(0, session, 1, "message");
+    expect_answer(LOCKSTEP_NOT_YET, false, false);
+
+    builder.is_complete = true;
+    put(0, session, 1, "message");
+    expect_answer(LOCKSTEP_NOT_YET, true, false);
+    rig_close(&rig);
+}
+
+TEST_LOOP(another_programming_model_uses_that_code_as_an_ordinary_rejection, 0, 2)
+{
+    const struct key_id key = key_id_of("", "a", 1);
+    start_builder(_i == 0 ? RUNTIME_NONE : RUNTIME_ENTITIES, FORMAT_LEVEL);
+
+    for (int copy = 0; copy < 2; copy++) {
+        put_with_key(key);
+        expect_answer(LOCKSTEP_NOT_YET, copy > 0, false);
+    }
+    rig_close(&rig);
+}
+
 TEST(a_skipped_command_is_not_called_applied_after_its_reply_was_dropped) /* E3 */
 {
     start();

@@ -224,6 +224,56 @@ TEST_LOOP(repeated_answer_is_marked_and_a_repeated_refusal_asks_for_a_new_key, 0
     ck_assert_str_eq(call->message, _i < 2 ? "" : _i == 2 ? "over the quota" : CALL_REPEATED_REFUSAL "over the quota");
 }
 
+static void reject_for_index(bool is_provisional)
+{
+    struct reply reply = rig_reply(LOCKSTEP_NOT_YET, slice_of("the index is incomplete; nothing was done"));
+    reply.is_provisional = is_provisional;
+    fake_reply(&rig.node, reply);
+    rig_settle(&rig);
+}
+
+/* _i: 0 = a call without a key; 1 = with a key; 2 = Propose with a key */
+TEST_LOOP(provisional_rejection_asks_the_client_to_try_again, 0, 3) /* E11 */
+{
+    struct client_call *call =
+        _i < 2 ? start_with_key(0, COUNTER "Add", "7f3a", (size_t)_i, "xx")
+               : rig_request(client, 0, "/lockstep.v1.Lockstep/Propose", rig_wrap(RPC_PROPOSE, 0, slice_of("xx")), 0,
+                             METADATA("idempotency-key", "7f3a"));
+    rig_settle(&rig);
+    reject_for_index(true);
+
+    ck_assert(call->ends == 1 && call->status == GRPC_UNAVAILABLE);
+    ck_assert_str_eq(call->message, "the index is incomplete; try again");
+    ck_assert_str_eq(call->outcome, "not-appended");
+    ck_assert_str_eq(call->retry_after, "500");
+    ck_assert_str_eq(call->position, "");
+}
+
+TEST(provisional_rejection_does_not_settle_an_earlier_copy) /* SV28 */
+{
+    struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "xx");
+    fake_answer(&rig.node, 1, LOCKSTEP_EUNKNOWN);
+    RIG_RUN_UNTIL(&rig, open_count() == 1);
+    reject_for_index(true);
+
+    ck_assert(call->ends == 1 && call->status == GRPC_UNAVAILABLE);
+    ck_assert_ptr_nonnull(strstr(call->message, "an earlier attempt may still be applied"));
+    ck_assert_str_eq(call->outcome, "");
+    ck_assert_str_eq(call->retry_after, "500");
+}
+
+/* _i: 0 = the key has remembered the rejection; 1 = a stream, which must keep its order */
+TEST_LOOP(incomplete_index_is_otherwise_an_ordinary_rejection, 0, 2)
+{
+    struct client_call *call =
+        _i == 0 ? start_with_key(0, COUNTER "Add", "7f3a", 1, "xx") : start(0, COUNTER "AddEach", true);
+    reject_for_index(_i == 1);
+
+    ck_assert(call->ends == 1 && call->status == GRPC_FAILED_PRECONDITION);
+    ck_assert_str_eq(call->outcome, "refused");
+    ck_assert_str_eq(call->retry_after, "");
+}
+
 #define CLUSTER_ID "00000000c0ffee01"
 
 static void join_cluster(void)
