@@ -185,8 +185,8 @@ static const struct setting settings[] = {
      "How to handle a command that crashes or hangs the state machine. With skip, all replicas skip the command. With "
      "stop, the state machine stays halted until an operator intervenes. The leader's value applies."},
     {"runner.stuck_after", KIND_DURATION, FIELD(node.stuck_after_ns), 1000 * MS, 365 * (86400000 * MS), "5m",
-     "The age at which an unfinished job or an undelivered message is reported as a problem. Set this higher than the "
-     "duration of your longest job."},
+     "The age at which an unfinished job or an undelivered message is reported as a problem, and the time for which a "
+     "backfill may make no progress. Set this higher than the duration of your longest job."},
     {"tls.ca", KIND_TEXT, FIELD(tls.ca), 0, 0, "tls/ca.pem",
      "The path of the PEM file with the trusted CA certificates. TLS is enabled if the [tls] table is present, even if "
      "it is empty, or if any of its keys is set."},

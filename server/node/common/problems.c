@@ -795,6 +795,20 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "The timers run in the order in which they became due. Missed periods count once.",
             .to_do = "Fix the other problems first. Then look for timers with short periods or slow handlers.",
         },
+    [PROBLEM_BACKFILL_STUCK] =
+        {
+            .code = "backfill_stuck",
+            .level = LEVEL_WARN,
+            .cell = "backfill stuck",
+            .sentence = "A backfill or the build of an index does not advance.",
+            .advice = "Fix the other problems first. Then check the backfill's timer.",
+            .command = "lockstep machine calls",
+            .meaning = "An unfinished backfill has made no progress for runner.stuck_after (5 min), not counting "
+                       "outages. Other timers use up the ticks, its own timer is gone, or it repeats the same rows.",
+            .by_itself = "The backfill keeps its place. Calls that need an incomplete index wait or are rejected.",
+            .to_do = "Look for timers with short periods or slow handlers, and deploy a version that corrects them or "
+                     "the backfill. If your backfill pauses for that long on purpose, raise runner.stuck_after.",
+        },
     [PROBLEM_DEAD_LETTERS] =
         {
             .code = "dead_letters",
@@ -804,7 +818,8 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Read the reasons, then deliver each dead letter again, or drop it.",
             .command = "lockstep dead-letters",
             .meaning = "The state machine could not process a message, a timer or the answer to a job, and no rule has "
-                       "handled that.",
+                       "handled that. A backfill, or the verification of an index, also stops in this way at a row "
+                       "that it cannot accept.",
             .by_itself = "A dead letter is kept until an operator delivers or drops it.",
             .to_do = "Read the reasons in `lockstep dead-letters`, and fix the cause. Then run `lockstep dead-letters "
                      "--again ID` or `lockstep dead-letters --drop ID`.",

@@ -526,6 +526,47 @@ static void alerts_import(struct health *health, const struct application *figur
                  "A database import is at %d%%, and all other SQL is rejected", (int)(100 * share));
 }
 
+/* An import, a full state and a dead letter each have a problem of their own, which names the cause. */
+static void alerts_backfills(struct health *health, const struct overview_application *application)
+{
+    const struct application *figures = application->figures;
+    if (application_import(figures) != NULL) return;
+
+    for (size_t i = 0; i < figures->backfill_count; i++) {
+        const struct application_backfill *backfill = &figures->backfills[i];
+        const bool is_dead_letter = backfill->is_stopped == BACKFILL_FAILED && figures->totals.dead_letters > 0;
+        if (!application->backfills[i].is_stuck || is_dead_letter || backfill->is_stopped == BACKFILL_NEEDS_SPACE)
+            continue;
+
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_BACKFILL_STUCK, 0,
+                     "The backfill of %s has not advanced for %s, and is at %s of %s rows", backfill->name,
+                     text_about_duration(application->backfills[i].age_ms).text, text_write_count(backfill->done).text,
+                     text_write_count(backfill->total).text);
+        return;
+    }
+}
+
+static void alerts_dead_letters(struct health *health, const struct application *figures)
+{
+    const struct application_totals *totals = &figures->totals;
+    if (totals->dead_letters == 0) return;
+
+    /* The dead letter of an index is neither a timer nor an answer. */
+    for (size_t i = 0; i < figures->backfill_count; i++) {
+        if (figures->backfills[i].is_stopped != BACKFILL_FAILED) continue;
+
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "The backfill of %s has stopped, and %s",
+                     figures->backfills[i].name,
+                     alerts_amount(totals->dead_letters, "dead letter waits", "dead letters wait").text);
+        return;
+    }
+
+    const char *one = totals->is_managed ? "timer or answer is a dead letter" : "message is a dead letter";
+    const char *several = totals->is_managed ? "timers or answers are dead letters" : "messages are dead letters";
+    alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "%s",
+                 alerts_amount(totals->dead_letters, one, several).text);
+}
+
 static void alerts_application(struct health *health, const struct overview_application *application)
 {
     if (application->figures == NULL) return;
@@ -537,13 +578,8 @@ static void alerts_application(struct health *health, const struct overview_appl
     alerts_failed_jobs(health, application->figures);
     alerts_old_jobs(health, application);
     alerts_stopped_entities(health, application->figures);
-
-    if (totals->dead_letters > 0) {
-        const char *one = totals->is_managed ? "timer or answer is a dead letter" : "message is a dead letter";
-        const char *several = totals->is_managed ? "timers or answers are dead letters" : "messages are dead letters";
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "%s",
-                     alerts_amount(totals->dead_letters, one, several).text);
-    }
+    alerts_dead_letters(health, application->figures);
+    alerts_backfills(health, application);
 
     if (application->timers.is_stuck)
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_TIMERS_LATE, 0, "Timers fire %s late",

@@ -29,6 +29,9 @@ struct application_cache {
     uint64_t resume_ns;     /* no request before then */
     uint64_t moved_ns;      /* when the figures last had a new log time */
     struct application figures;
+
+    /* For how long each of figures.backfills has not advanced, although the cluster could have run it. */
+    uint64_t stalled_ns[APPLICATION_BACKFILLS_MAX];
 };
 
 struct node_overview {
@@ -69,6 +72,39 @@ static bool application_is_outdated(const struct health *health, const struct ch
     return has_figures && a->asked_index != child->status.applied_index;
 }
 
+/* Writes move both numbers. A backfill that deletes its rows reduces only the rest, and one that is outrun by inserts
+ * raises only `done`. */
+static bool backfill_has_advanced(const struct application_backfill *before, const struct application_backfill *now)
+{
+    return now->done > before->done || now->total - now->done < before->total - before->done;
+}
+
+/* Copies the figures that the state machine has prepared. A backfill keeps its stalled time if it has not advanced. */
+static void application_take(struct application_cache *a, struct child *child)
+{
+    struct application_backfill before[APPLICATION_BACKFILLS_MAX];
+    uint64_t before_ns[APPLICATION_BACKFILLS_MAX];
+    const size_t before_count = a->figures.backfill_count;
+    memcpy(before, a->figures.backfills, sizeof before);
+    memcpy(before_ns, a->stalled_ns, sizeof before_ns);
+
+    channel_application_take(&child->channel, &a->figures);
+    memset(a->stalled_ns, 0, sizeof a->stalled_ns);
+
+    /* Long names are truncated and may then be equal, so each earlier backfill is matched only once. */
+    bool is_matched[APPLICATION_BACKFILLS_MAX] = {};
+    for (size_t i = 0; i < a->figures.backfill_count; i++) {
+        const struct application_backfill *now = &a->figures.backfills[i];
+        size_t k = 0;
+        while (k < before_count && (is_matched[k] || strcmp(before[k].name, now->name) != 0)) k++;
+        if (k == before_count) continue;
+
+        is_matched[k] = true;
+        if (now->is_stopped == before[k].is_stopped && !backfill_has_advanced(&before[k], now))
+            a->stalled_ns[i] = before_ns[k];
+    }
+}
+
 /* Collects the figures that the state machine has prepared, and requests new ones when due. The exchange goes
  * through board->application_step: the node sets WANTED, the child sets READY, and the node sets TAKEN. */
 void node_application_step(struct health *health)
@@ -77,9 +113,14 @@ void node_application_step(struct health *health)
     struct child *child = application_child(health);
     if (child == NULL) return;
 
+    /* A backfill cannot advance without a leader, and a state machine that owes figures may have advanced it. */
+    const bool has_leader = node_cluster_leader(health) != RAFT_MEMBERS_MAX;
+    if (has_leader && child->channel.board->application_step == APPLICATION_TAKEN)
+        for (size_t i = 0; i < a->figures.backfill_count; i++) a->stalled_ns[i] += health->passed_ns;
+
     if (child->channel.board->application_step == APPLICATION_READY) {
         uint64_t before_ns = a->figures.totals.time_ns;
-        channel_application_take(&child->channel, &a->figures);
+        application_take(a, child);
         if (a->figures.totals.time_ns != before_ns) a->moved_ns = health->now_ns;
 
         /* Pause in proportion to the cost of the figures, which are computed on the thread that applies commands. */
@@ -139,6 +180,11 @@ static void application_describe(const struct health *health, struct overview_ap
 
     for (size_t i = 0; i < figures->totals.queue_count; i++)
         ret->queues[i] = application_wait(health, now_ns, figures->queues[i].oldest_ns);
+
+    for (size_t i = 0; i < figures->backfill_count; i++) {
+        const uint64_t stalled_ns = health->overview->application.stalled_ns[i];
+        ret->backfills[i] = (struct overview_wait){stalled_ns / NODE_MS, stalled_ns >= health->options.stuck_after_ns};
+    }
 }
 
 /* Warns if the memory is less than twice the state's quota. A snapshot may double the memory that a state needs, and

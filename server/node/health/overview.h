@@ -86,6 +86,9 @@ struct overview_application {
     struct overview_wait messages;                       /* of the oldest waiting message */
     struct overview_wait outbox, move;                   /* of a shard */
     struct overview_wait queues[APPLICATION_QUEUES_MAX]; /* of the oldest open job in each of figures->queues */
+
+    /* Since each of figures->backfills has last advanced. Outages do not count. */
+    struct overview_wait backfills[APPLICATION_BACKFILLS_MAX];
 };
 
 struct overview {

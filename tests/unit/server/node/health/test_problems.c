@@ -751,6 +751,34 @@ static void timers_overdue(bool on)
     if (on) let_work_age(PROBLEM_TIMERS_LATE);
 }
 
+static void backfill_publish(struct application_backfill backfill, uint64_t dead_letters)
+{
+    struct application *f = figures_begin();
+    f->totals.dead_letters = dead_letters;
+    f->backfill_count = 1;
+    f->backfills[0] = backfill;
+    figures_publish();
+}
+
+/* New rows raise the total, which is no progress. */
+static void backfill_starved(bool on)
+{
+    backfill_publish((struct application_backfill){"orders", .done = on ? 5500 : 5501, .total = 200000}, 0);
+    if (!on) return;
+
+    cluster_run(cluster, 4 * MINUTE + 55 * SECOND);
+    backfill_publish((struct application_backfill){"orders", .done = 5500, .total = 200001}, 0);
+    ck_assert_str_eq(view(other)->headline, "Working normally");
+}
+
+static void index_meets_duplicate(bool on)
+{
+    backfill_publish((struct application_backfill){"member_email", .total = 9, .is_stopped = on ? BACKFILL_FAILED : 0},
+                     on);
+    if (on) cluster_run(cluster, 6 * MINUTE);
+    ck_assert_ptr_null(shown(other, PROBLEM_BACKFILL_STUCK));
+}
+
 static void messages_undelivered(bool on)
 {
     figures_begin()->totals.dead_letters = on;
@@ -861,6 +889,10 @@ static const struct {
     {PROBLEM_SHARD_STUCK, messages_unconfirmed, LEVEL_WARN, 1, "1 message waits for other shards"},
     {PROBLEM_SHARD_STUCK, bucket_not_taken, LEVEL_WARN, 1, "A bucket has been moving for 1"},
     {PROBLEM_TIMERS_LATE, timers_overdue, LEVEL_WARN, 1, "Timers fire 5 min late.|"},
+    {PROBLEM_BACKFILL_STUCK, backfill_starved, LEVEL_WARN, 1,
+     "The backfill of orders has not advanced for 5 min, and is at 5,500 of 200,001 rows.|"},
+    {PROBLEM_DEAD_LETTERS, index_meets_duplicate, LEVEL_WARN, 1,
+     "The backfill of member_email has stopped, and 1 dead letter waits.|"},
     {PROBLEM_DEAD_LETTERS, messages_undelivered, LEVEL_WARN, 1, "or drop it.|lockstep dead-letters"},
     {PROBLEM_ENTITIES_STOPPED, entity_faulted, LEVEL_WARN, 1, ".restart or .end.|lockstep list order --stopped"},
     {PROBLEM_SETTINGS_CHANGING, rollout_runs, LEVEL_OK, 1, "The nodes differ in runner.on_fault (n"},
@@ -941,6 +973,31 @@ TEST_LOOP(every_problem_is_shown_and_ends, 0, ROWS(cases))
         run_until(shown(i, code) == NULL && view(i)->level == LEVEL_OK && view(i)->may_fail == 1 &&
                       status_of(cluster, i).ready,
                   MINUTE);
+}
+
+/* _i: 0 = inserts outrun the backfill; 1 = it deletes its rows */
+TEST_LOOP(slow_backfill_is_no_problem, 0, 2)
+{
+    begin();
+    for (uint64_t step = 0; step < 2; step++) {
+        backfill_publish(_i == 0 ? (struct application_backfill){"orders", .done = step, .total = 100 + 10 * step}
+                                 : (struct application_backfill){"orders", .total = 100 - step},
+                         0);
+        cluster_run(cluster, 3 * MINUTE);
+        ck_assert_str_eq(view(other)->headline, "Working normally");
+    }
+}
+
+TEST(outage_does_not_count_against_a_backfill)
+{
+    begin();
+    backfill_publish((struct application_backfill){"orders", .total = 100}, 0);
+
+    cluster_kill(cluster, leader);
+    cluster_kill(cluster, follower);
+    cluster_run(cluster, 6 * MINUTE);
+    ck_assert_ptr_nonnull(view(other)->application.figures);
+    ck_assert_ptr_null(shown(other, PROBLEM_BACKFILL_STUCK));
 }
 
 /* A node that has just started has no history of commits, so it cannot measure that voter's lag yet. */
