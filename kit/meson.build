@@ -6,6 +6,7 @@ lib_kit = static_library(
   'harness/debugger.c',
   'harness/guard.c',
   'harness/lender.c',
+  'harness/shared_position.c',
   'harness/message.c',
   'replay/backup_replay.c',
   'replay/event_replay.c',

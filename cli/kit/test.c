@@ -53,7 +53,8 @@ struct machine_test {
     uint64_t commands, refusals, ticks, queries, answers, dead_letters;
     uint64_t own_queries, own_answers; /* without the queries that lockstep answers for an operator */
     struct limits_counts limits;
-    char large_events[WHY_BYTES]; /* the warning about them; "" = none */
+    char large_events[WHY_BYTES];            /* the warning about them; "" = none */
+    char hidden_row[CHANNEL_TEXT_BYTES_MAX]; /* as in struct child_process */
     struct buffer first_dead_letter;
     struct buffer dead_letter_examples, delayed_dead_letters; /* see dead_letter_examples_add() */
     uint64_t phases_seen[LOCKSTEP_TYPES_MAX];                 /* a bit for each phase */
@@ -263,6 +264,9 @@ static void test_probe(struct machine_test *test, struct recording *recording, u
     /* With entities, the first interaction is the kit's own. */
     const size_t first = recording->runner.machine->info.type_count > 0 ? 1 : 0;
     for (size_t i = first; i < HISTORY_COUNT(recording->runner); i++) test_count(test, &HISTORY(recording->runner)[i]);
+
+    if (test->hidden_row[0] == 0 && recording->runner.machine == &test->machine)
+        memcpy(test->hidden_row, recording->runner.child.hidden_row, sizeof test->hidden_row);
 
     struct failure *failure = &test->failure;
     for (unsigned i = 0; failure->probe == NULL && probes[i].name != NULL; i++)
@@ -509,6 +513,9 @@ static int test_report(const struct machine_test *test)
             test_print_failure(test);
         else
             test_print_success(test);
+
+        /* This is no failure, because a loop that copies rows relies on it. It may explain one. */
+        if (test->hidden_row[0] != 0) printf("warning: %s\n", test->hidden_row);
     }
 
     unsigned errors = test->skips_symbols ? 0 : lint_print(&test->machine, test->cli->values[FLAG_ALLOW], lint);
@@ -585,7 +592,8 @@ const struct command command_machine_test = {
     .details = "Gives the same commands to processes with other memory, batches, queries and snapshots, and compares\n"
                "replies, events and hashes. A failure is shrunk to a few lines (exit 1).\n"
                "Entities need no file LINES: their messages are generated from the rules. The lines of a file are run\n"
-               "in their order, and in random order. Some are truncated on purpose, so expect some rejections.\n"
+               "in their order, and in random order. Some are truncated on purpose, so expect some rejections. For a\n"
+               "managed state machine, some + lines become ++, so that several timers fire in one tick.\n"
                "{1..9} becomes a number, and {id} an unused number. A line is:\n" LINES_HELP,
     .flags = test_flags,
     .run = test_run,

@@ -13,7 +13,9 @@
 
 #include "base/text.h"
 #include "kit/harness/lender.h"
+#include "kit/harness/shared_position.h"
 #include "lockstep/service.h"
+#include "lockstep/table.h"
 #include "statemachine/runtime/managed/managed.h"
 
 enum {
@@ -41,6 +43,7 @@ static struct {
     /* The call. */
     const struct lockstep_state_calls *real; /* the runtime's implementation of state.h */
     struct lockstep_state_calls calls;
+    struct lockstep_table_calls table_calls;
     bool may_change;      /* false in a query or the invariant */
     struct loan *loans;   /* newest first */
     const char *function; /* that runs, or ran last */
@@ -48,6 +51,7 @@ static struct {
     /* The timers. */
     uint64_t immediate_at_ns; /* the time of the last call that set a timer to fire immediately */
     unsigned stuck_ticks;
+    struct shared_position shared_position;
 } guard;
 
 /* Record a mistake. Only the first one is kept. */
@@ -153,6 +157,7 @@ static bool guard_get(struct lockstep_state *state, struct lockstep_bytes key, s
     static struct lockstep_range pair;
     pair = (struct lockstep_range){.from = key};
 
+    shared_position_note_read(&guard.shared_position, key);
     bool exists = guard.real->get(state, key, ret_value);
     if (exists && ret_value != NULL && guard.real->next(state, &pair)) *ret_value = guard_copy(pair.key, pair.value);
     guard_fill_stack();
@@ -182,6 +187,19 @@ static void guard_expect_command(const char *name)
     if (!guard.may_change) guard_report_mistake(MISTAKE_QUERY, "%s calls %s()", guard.report->function, name);
 }
 
+/* Report a mistake if the timers of a tick overwrite each other. table: "" = the map. */
+static void guard_expect_own_key(const char *table, struct lockstep_bytes key)
+{
+    if (!shared_position_note_write(&guard.shared_position, table, key)) return;
+
+    char text[64];
+    text_printable(text, sizeof text, key.at, key.count);
+    guard_report_mistake(MISTAKE_TICK,
+                         "%s overwrites %.31s%s%s, because all timers of a tick have the same position; take a unique "
+                         "name from lockstep_new_id()",
+                         guard.report->function, table, table[0] != 0 ? "/" : "", text);
+}
+
 static void guard_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
 {
     /* Log the put, so that a probe can show which write differs between two runs. */
@@ -194,6 +212,7 @@ static void guard_put(struct lockstep_state *state, struct lockstep_bytes key, s
     }
 
     guard_expect_command("lockstep_put");
+    guard_expect_own_key("", key);
     guard.real->put(state, key, value);
     guard_fill_stack();
 }
@@ -255,6 +274,21 @@ static uint64_t guard_new_id(struct lockstep_state *state)
     return id;
 }
 
+static bool guard_table_get(struct lockstep_state *state, const struct lockstep_table_spec *table,
+                            struct lockstep_bytes id, struct lockstep_bytes *ret_row)
+{
+    shared_position_note_read(&guard.shared_position, id);
+    return guard.real->tables->get(state, table, id, ret_row);
+}
+
+static bool guard_table_put(struct lockstep_state *state, const struct lockstep_table_spec *table,
+                            struct lockstep_bytes id, struct lockstep_bytes row, const void *decoded)
+{
+    const bool is_stored = guard.real->tables->put(state, table, id, row, decoded);
+    if (is_stored) guard_expect_own_key(table->name, id);
+    return is_stored;
+}
+
 /* --- the payloads of a plain state machine --- */
 
 struct lockstep_bytes guard_lend_payload(const char *function, struct lockstep_bytes payload)
@@ -309,6 +343,13 @@ static void guard_begin(struct lockstep_state *state, const char *function, bool
     guard.calls.prefetch = guard_prefetch_keys;
     guard.calls.new_id = guard_new_id;
 
+    if (LOCKSTEP_HAS(guard.real, tables)) {
+        memcpy(&guard.table_calls, guard.real->tables, MIN(guard.real->tables->size, sizeof guard.table_calls));
+        guard.table_calls.get = guard_table_get;
+        guard.table_calls.put = guard_table_put;
+        guard.calls.tables = &guard.table_calls;
+    }
+
     state->calls = &guard.calls;
     guard_fill_stack();
 }
@@ -326,6 +367,7 @@ static int guard_end(struct lockstep_state *state, int returned)
         }
     }
 
+    shared_position_end_call(&guard.shared_position);
     guard_expire();
     state->calls = guard.real;
     return returned;
@@ -399,6 +441,7 @@ static int guard_init(struct lockstep_state *state)
 
 static int guard_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
+    shared_position_begin_call(&guard.shared_position, state->command->position, name, bytes);
     guard_begin(state, "on_timer", true);
     return guard_end(state, guard.definition->on_timer(state, guard_lend_copy(name), guard_lend_copy(bytes)));
 }

@@ -853,7 +853,7 @@ const struct probe probes[] = {
      NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_QUERY},
     {"timers", "each timer's call succeeds, and the timers come to rest",
      "In a cluster, a rejected timer becomes a dead letter, and a timer that always sets itself for the past keeps\n"
-     "the log busy. If that is intended, add --skip timers.",
+     "the log busy. Timers that are due together share a position. If all this is intended, add --skip timers.",
      NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_TICK},
     {"faults", "no handler fails with an exception",
      "In a cluster, the command is rejected with code 1002, and a timer becomes a dead letter. Reject invalid input\n"

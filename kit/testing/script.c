@@ -167,6 +167,21 @@ void script_follow(struct buffer *script, const struct buffer *patterns, struct 
     }
 }
 
+enum { WAITS_PER_JUMP = 4 };
+
+/* A wait gives each timer its own tick, unless their times are equal. In a cluster, a tick fires all timers that are
+ * due by then, as after a jump. */
+static void line_turn_wait_into_jump(struct buffer *line)
+{
+    struct slice rest = slice_of_buffer(line);
+    if (!slice_take(&rest, "+") || slice_take(&rest, "+")) return;
+
+    struct buffer jump = {0};
+    kit_print(&jump, "++%.*s", SLICE_WHOLE(rest));
+    buffer_close(line);
+    *line = jump;
+}
+
 void script_draw(struct buffer *script, const struct machine_under_test *machine, const struct buffer *patterns,
                  struct random *random, size_t count)
 {
@@ -184,7 +199,9 @@ void script_draw(struct buffer *script, const struct machine_under_test *machine
             if (!is_call && kept > 0 && buffer_bytes(&text)[kept - 1] > ' ') buffer_truncate(&text, kept);
         }
 
-        script_add(script, text, random_u64(random));
+        const uint64_t seed = random_u64(random);
+        if (machine->info.is_managed && seed % WAITS_PER_JUMP == 0) line_turn_wait_into_jump(&text);
+        script_add(script, text, seed);
     }
     buffer_close(&recent);
 }

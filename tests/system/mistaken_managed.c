@@ -92,6 +92,25 @@ static int mistaken_query(struct lockstep_state *state, struct lockstep_bytes qu
     return lockstep_printf(state, "%ld", makes("static") ? static_mark : number_at(state, "mark"));
 }
 
+/* No two of these timers are due at the same time. With "position as id", their bytes have every number that is a
+ * position in a short script. */
+static void invoice_schedule(struct lockstep_state *state)
+{
+    const uint64_t position = state->command->position;
+    const char *ids = makes("position as id") ? "1 2 3 4 5" : "";
+    const struct lockstep_bytes name = lockstep_format(state, "invoice %c", (int)('a' + position % 26));
+    lockstep_timer_set(state, name, state->command->time_ns + 1000 + position, lockstep_text(ids));
+}
+
+static int invoice_write(struct lockstep_state *state, struct lockstep_bytes name)
+{
+    const struct lockstep_bytes key = lockstep_format(state, "invoice/%06ld", (long)state->command->position);
+    if (makes("position collects")) (void)lockstep_get(state, key, NULL);
+
+    lockstep_put(state, key, name);
+    return 0;
+}
+
 static int mistaken_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
     const char *line = lockstep_string(state, command);
@@ -107,6 +126,8 @@ static int mistaken_apply(struct lockstep_state *state, struct lockstep_bytes co
     number_put(state, "mark", static_mark);
     if (makes("new key") && strcmp(VERSION, "1") != 0) number_put(state, "mark2", static_mark);
     lockstep_timer_set(state, lockstep_text("due"), state->command->time_ns + 1000000000, lockstep_text("3"));
+    if (makes("position") || makes("position collects") || makes("position as id")) invoice_schedule(state);
+    if (makes("hidden row")) state->host->log(state->host->context, "a scan of marks has left out a new row");
     (void)lockstep_job(state, "audits", lockstep_format(state, "%ld", static_mark));
     if (lockstep_get(state, lockstep_text("mark"), &mark)) kept_mark = mark.at;
     if (makes("kept command")) kept_mark = command.at;
@@ -119,6 +140,7 @@ static int mistaken_apply(struct lockstep_state *state, struct lockstep_bytes co
 /* A timer may leave work for its next call. The bytes are the number of calls that are left. */
 static int mistaken_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
+    if (*(const char *)name.at == 'i') return invoice_write(state, name);
     if (makes("timer crash")) abort();
     if (makes("timer refusal")) return lockstep_reject(state, 7, "not now");
     const long left = atol(makes("timer unterminated") ? (const char *)bytes.at : lockstep_string(state, bytes)) -

@@ -344,6 +344,21 @@ class Mistakes(KitCase):
         ]
         self.finds_each("managed.so -", rows, lines=MANAGED_LINES, rounds=20)
 
+    def test_timers_that_take_the_position_for_a_unique_name_are_found(self):
+        self.build("managed")
+        lines = "mark\n+ 1m\n"
+        self.finds("managed.so -", "position", "timers", "overwrites invoice/0000", 3, rounds=20, lines=lines)
+        self.run_machine_test("managed.so - --rounds 2", 0, "position collects", lines=lines)
+
+        together = "mark\nmark\n++ 1m\n"
+        self.assertIn("lockstep_new_id()", self.machine("run managed.so", 1, together, "position"))
+        self.machine("run managed.so", 0, together, "position as id")
+
+    def test_a_scan_that_leaves_out_a_new_row_is_reported_once_and_is_no_failure(self):
+        self.build("managed")
+        for words in "run managed.so", "test managed.so - --rounds 2 --length 10 --skip symbols":
+            self.assertEqual(self.machine(words, 0, "mark\n", "hidden row").count("a scan of marks has left out"), 1)
+
     def test_bytes_that_are_kept_for_a_later_call_are_found_at_their_use(self):
         self.build("managed")
         for mistake in "kept", "kept command", "kept text":
