@@ -17,6 +17,7 @@ from harness import process, settings
 from harness.api import pb, rpc, trailers
 from harness.case import Case, main, say
 from harness.cluster import until
+from test_tables import NO_INDEX, UNIQUE, OrdersCase
 
 COMMANDS = int(os.environ.get("LOCKSTEP_COMMANDS") or settings.by_length(40_000, 40_000, 400_000))
 KEYS_MAX = min(COMMANDS // 4, 1 << 20)  # a small load must also overflow the table
@@ -135,6 +136,39 @@ class Keys(Case):
         self.assertIn("at least 1s", lockstep(cluster.identity, "cluster", "key-retention", "1s"))
         self.assertEqual(propose(bulk, "load-8").reply, b"10")
         until(lambda: not node.has_problem("keys_rejected"), settings.timeout(20), "the end of the alert")
+
+
+class IncompleteIndex(OrdersCase):
+    def test_a_call_that_has_met_an_incomplete_index_succeeds_later_with_its_key_and_only_once(self):
+        self.nodes = self.cluster(nodes=2, machine=self.version(NO_INDEX))
+        self.nodes.start_steady()
+        follower = next(node for node in self.nodes.nodes if node is not self.nodes.leader())
+
+        file = channel_file()
+        channel = file.connect(follower.client_endpoint)
+        self.addCleanup(channel.close)
+        propose = rpc.LockstepStub(channel).Propose
+        sign_up = pb.ProposeRequest(command=b"put 999999 5 777777")
+
+        # The build waits for space, so the index stays incomplete for as long as the test needs.
+        self.lockstep("propose", "fill 0 5000")
+        self.lockstep("state", "quota", "64KiB")
+        self.lockstep("machine", "upgrade", self.version(UNIQUE), "--detach", "--force")
+
+        with self.assertRaises(grpc.RpcError) as caught:
+            propose(sign_up, metadata=[("idempotency-key", "sign-up")], timeout=settings.timeout(30))
+        self.assertEqual(caught.exception.code(), grpc.StatusCode.UNAVAILABLE, caught.exception.details())
+        self.assertEqual(trailers(caught.exception)["lockstep-outcome"], "not-appended")
+
+        self.lockstep("state", "quota", "64MiB")
+        first = file.call(propose, sign_up, "sign-up")
+        self.assertEqual((first.code, first.is_repeated), (0, False))
+
+        # A second application would bring the invoice back.
+        self.lockstep("propose", "put 999999 5 888888")
+        again = file.call(propose, sign_up, "sign-up")
+        self.assertEqual((again.position, again.is_repeated), (first.position, True))
+        self.assertEqual(follower.client.query(b"777777").reply, b"0")
 
 
 if __name__ == "__main__":
