@@ -224,6 +224,10 @@ void audit_state(const struct audit *audit, log_position position, int64_t dropp
 {
     const struct member *m = audit->m;
     if (audit_is_of(audit, AUDIT_LOCKS)) notes_check(audit, dropped_cents);
+    if (audit_is_of(audit, AUDIT_INDEXES)) {
+        (void)table_checks_state(audit);
+        if (is_converted && m->world->ticks.is_searching) m->world->counts[COUNT_CONVERTED_SEARCHES]++;
+    }
     if (!audit_is_of(audit, AUDIT_ACCOUNTS)) return;
 
     const struct audit_sum entities = audit_add_up_entities(audit);
@@ -284,7 +288,8 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
     struct world *world = audit->m->world;
     const struct pb_method *method = pb_method_of(command->kind);
     union pb_any request;
-    if (!audit_is_of(audit, AUDIT_ACCOUNTS) && !audit_is_of(audit, AUDIT_LOCKS)) return 0;
+    const bool has_indexes = audit_is_of(audit, AUDIT_INDEXES);
+    if (!audit_is_of(audit, AUDIT_ACCOUNTS) && !audit_is_of(audit, AUDIT_LOCKS) && !has_indexes) return 0;
 
     const bool is_read =
         method != NULL &&
@@ -301,6 +306,11 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
                                 .has_backfill = audit_is_of(audit, AUDIT_ACCOUNTS) && audit_has_backfill(audit, NULL)};
     if (c->kind == AUDIT_MESSAGE) snprintf(c->text, sizeof c->text, "%.*s", SLICE_WHOLE(request.ask_request.fields));
 
+    if (has_indexes) {
+        table_checks_begin(audit);
+        return 0;
+    }
+
     /* Count the money now, because the command is about to delete the evidence. */
     struct audit_sum dropped = audit_find_dropped(audit, kind, &request);
     if (c->is_first) world->counts[COUNT_DROPPED] += (uint64_t)dropped.items;
@@ -310,7 +320,7 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
 const struct lockstep_command *audit_mark(struct audit *audit, const struct lockstep_command *command)
 {
     if (!audit->command.is_open) return command;
-    const bool may_crash = audit_is_of(audit, AUDIT_LOCKS) && audit->command.kind == AUDIT_TICK &&
+    const bool may_crash = !audit_is_of(audit, AUDIT_ACCOUNTS) && audit->command.kind == AUDIT_TICK &&
                            command->position <= audit->m->world->ticks.may_crash_last;
 
     audit->marked = *command;
@@ -326,7 +336,7 @@ void audit_event(struct audit *audit, struct lockstep_payload name, struct locks
     char title[64], line[AUDIT_LINE_BYTES];
     struct buffer text;
     audit->command.events++;
-    if (!audit->command.is_first) return;
+    if (!audit->command.is_first || audit_is_of(audit, AUDIT_INDEXES)) return;
 
     snprintf(title, sizeof title, "%.*s", (int)name.count, (const char *)name.bytes);
     buffer_open(&text, LOCKSTEP_EVENT_BYTES_MAX);
@@ -439,7 +449,14 @@ void audit_end(struct audit *audit)
     const struct pb_usage after = audit_read_usage(audit);
     if (audit_is_of(audit, AUDIT_LOCKS))
         notes_end(audit, &after);
+    else if (audit_is_of(audit, AUDIT_INDEXES))
+        table_checks_end(audit);
     else
         audit_end_for_accounts(audit, &after);
     audit->command = (struct audit_command){0};
+}
+
+bool audit_forces_upgrade(const struct audit *audit)
+{
+    return audit_is_of(audit, AUDIT_INDEXES) && table_checks_state(audit);
 }

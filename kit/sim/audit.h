@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* audit.h - checks two state machines through their queries: the locks (tests/model/sim/machines/locks.c), and the
- * accounts (extensions/entities/tests/model/sim/accounts.c). Does nothing for other state machines.
+/* audit.h - checks three state machines through their queries: the locks and the indexes (tests/model/sim/machines/),
+ * and the accounts (extensions/entities/tests/model/sim/accounts.c). Does nothing for other state machines.
  * The witness calls these functions between commands, when the state machine's state is complete. */
 #ifndef LOCKSTEP_KIT_SIM_AUDIT_H
 #define LOCKSTEP_KIT_SIM_AUDIT_H
@@ -10,6 +10,7 @@
 
 #define AUDIT_ACCOUNTS "sim-accounts"
 #define AUDIT_LOCKS    "sim-locks"
+#define AUDIT_INDEXES  "sim-indexes"
 #define AUDIT_QUEUE    "statements"
 /* The last command of a run. No other command sets this quota. */
 #define AUDIT_LAST_LINE       "! .limits {\"quota\":999999999,\"turns\":10000}"
@@ -22,6 +23,10 @@ struct audit {
     const struct lockstep_machine *table;
     void *machine;
     uint64_t tick_ns; /* of the last tick that had to run all timers; 0 = none */
+
+    /* Only for the indexes. */
+    unsigned idle_ticks; /* in a row, in which no build has advanced */
+    bool has_bad_rows;   /* after the last command; see table_checks_state() */
 
     /* The command under way. */
     struct audit_command {
@@ -37,6 +42,7 @@ struct audit {
         struct pb_usage usage;          /* before the command */
         struct lockstep_hash hash;
         bool has_backfill; /* before the command */
+        uint64_t progress; /* of the builds of the indexes, before the command */
     } command;
     struct lockstep_command marked;
 };
@@ -50,7 +56,7 @@ bool audit_has_backfill(const struct audit *audit, const char *type);
 int64_t audit_begin(struct audit *audit, const struct lockstep_command *command, bool counts);
 /* The command as the state machine must get it, after audit_begin(): resumed_ns is odd if and only if a dead letter
  * is sent again.
- * The term is 0 if the locks may crash in this tick. A replay may lack that mark, so no state may depend on its
+ * The term is 0 if a timer may crash in this tick. A replay may lack that mark, so no state may depend on its
  * field. */
 const struct lockstep_command *audit_mark(struct audit *audit, const struct lockstep_command *command);
 void audit_event(struct audit *audit, struct lockstep_payload name, struct lockstep_payload content);
@@ -61,7 +67,10 @@ void audit_end(struct audit *audit);
  * just now. */
 void audit_state(const struct audit *audit, log_position position, int64_t dropped_cents, bool is_converted);
 
-/* --- for transfers.c, lists.c and notes.c --- */
+/* Whether a dry run must reject the state, although the simulation needs the upgrade. */
+bool audit_forces_upgrade(const struct audit *audit);
+
+/* --- for transfers.c, lists.c, notes.c and table_checks.c --- */
 
 /* Tolerates no rejection. `request` and `ret` are the structs of the method's messages. The response is valid until
  * the next query. */
@@ -91,5 +100,11 @@ void lists_check(const struct audit *audit, log_position position);
 void notes_check(const struct audit *audit, int64_t dropped_count);
 void notes_event(const struct audit *audit, const char *name, const char *line);
 void notes_end(struct audit *audit, const struct pb_usage *after);
+
+/* For the indexes, in place of the checks of the accounts. */
+void table_checks_begin(struct audit *audit);
+void table_checks_end(struct audit *audit);
+/* Check the state. Returns whether it has an unreadable row or an old duplicate, which the runtime's own checks reject. */
+bool table_checks_state(const struct audit *audit);
 
 #endif

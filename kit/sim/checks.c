@@ -53,6 +53,7 @@ struct command_applied {
     uint64_t time_ns;
     struct event_hashes events;
     bool there, has_state, has_events, is_tick; /* `there` is false if no state machine got this position */
+    bool leaves_key;                            /* see command_leaves_key() */
 };
 
 /* said: the highest values that a node acked to a peer in a term. asked: the newest round that a leader started. */
@@ -102,9 +103,10 @@ struct truth {
     struct array chain[SIM_NODES_MAX]; /* uint32_t crc by index: the entries seen on this node, in this incarnation */
     struct raft_configuration configuration; /* the newest that is committed; empty before the first bootstrap */
     raft_index chain_last[SIM_NODES_MAX];
-    struct number_map attempts; /* payload hash -> allowed copies in the log, minus actual copies */
-    struct number_map queries;  /* (position, query) -> reply hash */
-    uint64_t cluster_id;        /* from the first complete bootstrap record; 0 = none yet */
+    struct number_map attempts;     /* payload hash -> allowed copies in the log, minus actual copies */
+    struct number_map told_not_yet; /* payload hash -> whether that was the last answer under its idempotency key */
+    struct number_map queries;      /* (position, query) -> reply hash */
+    uint64_t cluster_id;            /* from the first complete bootstrap record; 0 = none yet */
     uint64_t iterations;
 };
 
@@ -165,6 +167,7 @@ void truth_close(struct truth *truth)
         free(truth->chain[i].items);
     }
     free(truth->attempts.pairs);
+    free(truth->told_not_yet.pairs);
     free(truth->queries.pairs);
     free(truth);
 }
@@ -582,7 +585,7 @@ void checks_forget_from(struct world *world, log_position position)
     struct truth *truth = world->truth;
     for (; truth->applied_last >= position; truth->applied_last--) {
         struct command_applied *applied = ITEM(truth->applied, truth->applied_last, struct command_applied);
-        if (applied->there && !applied->is_tick)
+        if (applied->there && !applied->is_tick && !applied->leaves_key)
             ++*map_find(&truth->attempts, applied->payload_hash); /* may still be in the log */
         *applied = (struct command_applied){0};
     }
@@ -1068,6 +1071,19 @@ static bool key_may_be_forgotten(const struct world *world, const struct lockste
     return false;
 }
 
+/* Whether the command was told to try again under its idempotency key. That answer has no effect, so the command keeps
+ * its one application. */
+static bool command_leaves_key(struct world *world, const struct lockstep_command *command, uint64_t payload_hash,
+                               int32_t code)
+{
+    if (!session_is_key(command->session)) return false;
+
+    uint64_t *was_told = map_find(&world->truth->told_not_yet, payload_hash);
+    if (*was_told != 0 && code != LOCKSTEP_NOT_YET) world->counts[COUNT_AFTER_NOT_YET]++;
+    *was_told = code == LOCKSTEP_NOT_YET;
+    return *was_told != 0;
+}
+
 /* A reply may be binary, such as a protobuf message. The text is valid until the next call. */
 static const char *reply_escape(const uint8_t *reply, size_t bytes)
 {
@@ -1130,7 +1146,8 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
 
     /* Each applied command uses up one client attempt. No client sends a tick. */
     int64_t left = (int64_t)*map_find(&truth->attempts, payload_hash);
-    if (!here.is_tick) left--;
+    applied->leaves_key = command_leaves_key(world, command, payload_hash, code);
+    if (!here.is_tick && !applied->leaves_key) left--;
     if (left < 0 && key_may_be_forgotten(world, command, payload_hash)) left = 0;
     if (left < 0)
         world_violated(world, "A8: the command at position %llu was never asked for, or is in the log too often",

@@ -412,6 +412,9 @@ static void client_handle_answer(struct world *world, struct client *client)
     if (c->error == 0 && operation->what.is_transfer && operation->is_repeated && !late &&
         random_chance(&world->random, 1, 3)) {
         client_back_off(world, client, true); /* the answer is lost on its way */
+    } else if (c->error == 0 && c->code == LOCKSTEP_NOT_YET && session_is_key(operation->session) &&
+               operation->is_repeated && !late) {
+        client_back_off(world, client, true);
     } else if (c->error == 0) {
         client_end_operation(world, client, true, false);
     } else if (c->error == LOCKSTEP_ESKIPPED || c->error == LOCKSTEP_EMACHINE) {

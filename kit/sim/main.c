@@ -200,6 +200,12 @@ static void seed_add_coverage(const struct coverage *coverage)
         if (coverage->has_succeeded[i]) shared->has_succeeded[i] = true;
 }
 
+/* Whether the plugin has this name. Call only between seeds, because the lookup resets the plugin's first copy. */
+static bool runs_machine(const char *name)
+{
+    return strcmp(copies_fresh(copies, 0)->name, name) == 0;
+}
+
 /* Run one seed, and add its statistics to the shared totals. Does not return if a check fails. */
 static void seed_run_and_count(uint64_t seed)
 {
@@ -207,6 +213,7 @@ static void seed_run_and_count(uint64_t seed)
     struct run_result result;
     plan_of_seed(&plan, seed);
     if (workload_calls(workload) != NULL) plan_use_own_service(&plan);
+    if (runs_machine(AUDIT_INDEXES)) plan_meet_builds(&plan);
     if (options.only_slow) plan_only_slow(&plan);
     if (options.only_sustained) plan_only_sustained(&plan);
     if (options.only_overload) plan_only_overload(&plan);
@@ -395,16 +402,11 @@ static void run_all(void)
     }
 }
 
-/* Whether the plugin has this name. Call only between seeds, because the lookup resets the plugin's first copy. */
-static bool runs_machine(const char *name)
-{
-    return strcmp(copies_fresh(copies, 0)->name, name) == 0;
-}
-
 /* Whether a counter applies to the state machine under test. enum count lists the common counters first, then those
  * of the accounts (from COUNT_WAITED), and then those of the locks (from COUNT_FIRED). */
 static bool machine_has_count(unsigned count)
 {
+    if (count >= COUNT_BESIDE_BUILDS) return runs_machine(AUDIT_INDEXES);
     return count < COUNT_WAITED || runs_machine(count < COUNT_FIRED ? AUDIT_ACCOUNTS : AUDIT_LOCKS);
 }
 
@@ -416,6 +418,7 @@ static const char *summary_separator(unsigned count)
     case COUNT_WAITED: return "\naccounts:";
     case COUNT_REPLIES_AT_ONCE: return "\ntransfers:";
     case COUNT_FIRED: return "\nlocks:";
+    case COUNT_BESIDE_BUILDS: return "\nindexes:";
     default: return ",";
     }
 }
@@ -520,6 +523,13 @@ static void summary_print(uint64_t real_us)
         [COUNT_REFUSED] = "dead letters by a refusal",
         [COUNT_BLAMED] = "by a crash",
         [COUNT_RESENT] = "sent again",
+        [COUNT_BESIDE_BUILDS] = "commands and ticks during a build",
+        [COUNT_BESIDE_UNREADABLE] = "with an unreadable row",
+        [COUNT_BESIDE_DUPLICATES] = "with an old duplicate",
+        [COUNT_DUPLICATES_REJECTED] = "duplicates rejected",
+        [COUNT_NOT_YET] = "commands told to try again",
+        [COUNT_AFTER_NOT_YET] = "of them applied later under the same key",
+        [COUNT_CONVERTED_SEARCHES] = "converted states during a search for a crashing timer",
     };
     static_assert(sizeof names / sizeof names[0] == COUNTS, "every count needs a name");
 
@@ -584,15 +594,14 @@ static bool memory_is_untested(void)
     return is_untested;
 }
 
-/* Whether a run of the accounts or the locks has missed an edge case. Rarer cases are required only after more
+/* Whether a run of the accounts, the locks or the indexes has missed an edge case. Rarer cases are required only after more
  * seeds. Runs without --second are exempt, because some cases need an upgrade. */
 static bool edge_cases_are_untested(void)
 {
     enum { SEEDS_MIN = 16, LOCKS_SEEDS_MIN = 200, RARE_SEEDS_MIN = 400 };
     bool is_untested = false;
-    if (!(runs_machine(AUDIT_ACCOUNTS) || runs_machine(AUDIT_LOCKS)) || options.second == NULL ||
-        shared->done < SEEDS_MIN)
-        return false;
+    const bool is_audited = runs_machine(AUDIT_ACCOUNTS) || runs_machine(AUDIT_LOCKS) || runs_machine(AUDIT_INDEXES);
+    if (!is_audited || options.second == NULL || shared->done < SEEDS_MIN) return false;
 
     for (unsigned i = COUNT_OVER_QUOTA; i < COUNTS; i++) {
         const bool is_rare = i == COUNT_CONVERTED_WAITING || i == COUNT_DURING_BACKFILL || i >= COUNT_REPLIES_AT_ONCE;

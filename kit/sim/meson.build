@@ -65,6 +65,7 @@ lib_simulator = static_library(
   'stale_copy.c',
   'step_digest.c',
   'sustained.c',
+  'table_checks.c',
   'trace.c',
   'transfers.c',
   'truncation.c',

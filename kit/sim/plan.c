@@ -313,6 +313,24 @@ void plan_spare_machine(struct sim_plan *plan)
     plan->call_timeout_ns = 0;
 }
 
+void plan_meet_builds(struct sim_plan *plan)
+{
+    struct random r;
+    random_seed(&r, plan->seed ^ UINT64_C(0x696e646578));
+
+    plan->troubles_machine = true;
+    if (plan->call_timeout_ns == 0) plan->call_timeout_ns = 2 * SIM_S;
+    plan->fault_ns[FAULT_UPGRADE] = plan_log_uniform(&r, 300 * SIM_MS, 2 * SIM_S);
+
+    /* Only the calls of a service have idempotency keys. */
+    if (!plan->has_service && !plan->has_stubs) plan->sessions.keys_max = 2048;
+    plan->has_service |= !plan->has_stubs;
+
+    /* A step of a build is a tick, which takes as long as a command. */
+    plan->command_ns = plan_log_uniform(&r, SIM_MS, 8 * SIM_MS);
+    plan->think_ns_max = plan->clients * plan_log_uniform(&r, 40 * SIM_MS, 200 * SIM_MS);
+}
+
 void plan_only_slow(struct sim_plan *plan)
 {
     plan_spare_machine(plan);

@@ -173,6 +173,8 @@ void plan_only_overload(struct sim_plan *plan);
 
 /* Let the clients call the state machine's own service, in place of the witness's. */
 void plan_use_own_service(struct sim_plan *plan);
+/* For the indexes: upgrade often, and keep the clients busy enough to meet the builds. */
+void plan_meet_builds(struct sim_plan *plan);
 
 /* Print the plan on one line. */
 void plan_print(const struct sim_plan *plan, FILE *to);

@@ -69,7 +69,7 @@ struct witness {
     struct event_hashes events;
     uint64_t query_hash;
     enum failure failure; /* of the command that was kept from the real machine */
-    bool has_crashed;     /* the locks have had a planned fault in a tick, so their state must not be used any more */
+    bool has_crashed;     /* a timer has had a planned fault in a tick, so their state must not be used any more */
 };
 
 static struct witness *of_batch(struct lockstep_batch *batch)
@@ -362,6 +362,8 @@ static const struct lockstep_command *witness_unwrap(struct witness *w, const st
 static void witness_check_invariant(const struct witness *w)
 {
     char why[256] = "";
+    if (w->audit.has_bad_rows) return; /* the indexes have them on purpose, and their audit checks more */
+
     if (w->inner_table->invariant != NULL && w->inner_table->invariant(w->inner, why, sizeof why) != 0)
         world_violated(w->m->world, "n%u: the invariant is broken after position %llu: %.*s", w->m->i + 1,
                        (unsigned long long)w->state.position, (int)sizeof why, why);
@@ -423,7 +425,7 @@ static void witness_command_answer(struct lockstep_replies *replies, enum lockst
     struct witness *w = of_replies(replies);
     struct world *world = w->m->world;
 
-    /* The locks ask for a crash with a special code. witness_apply() crashes once their call has returned. */
+    /* A timer asks for a crash with a special code. witness_apply() crashes once its call has returned. */
     w->has_crashed = code == LOCKS_CODE_CRASHED && w->audit.command.is_open;
     if (w->has_crashed && w->command != NULL) world->ticks.crashed = MAX(world->ticks.crashed, w->command->position);
     if (w->has_crashed) return;
@@ -484,7 +486,13 @@ static int witness_recall_key(void *machine, const struct lockstep_command *comm
 static int witness_check_rows(void *machine, struct runtime_check *check)
 {
     const struct witness *w = witness_enter(machine);
-    return w->inner_table->runtime->check_rows(w->inner, check);
+    const int rc = w->inner_table->runtime->check_rows(w->inner, check);
+    if (rc != LOCKSTEP_EINVAL || !audit_forces_upgrade(&w->audit)) return rc;
+
+    /* As if the bad rows had been written between the dry run and the switch. */
+    check->is_complete = true;
+    check->text[0] = 0;
+    return 0;
 }
 
 /* Poll for the real machine, so that even a query without a loop can end up in a reader (H9). */

@@ -156,6 +156,27 @@ static const char *const locks_commands[] = {
 static const char *const locks_queries[] = {
     "count", ".dead-letters", ".dead-letters", ".jobs statements {\"failed\":{0..1}}", ".usage", NULL};
 
+/* The number is the seed of the state machine's choices. */
+static const char *const indexes_commands[] = {
+    "put {0..999999}",
+    "put {0..999999}",
+    "put {0..999999}",
+    "put {0..999999}",
+    "put {0..999999}",
+    "put {0..999999}",
+    "delete {0..999999}",
+    "undo {0..999999}",
+    "loop {0..999999}",
+    "later {0..999999}",
+    "crash {0..999999}",
+    "backlog",
+    "! .again {told}",
+    "! .drop {told}",
+    "! .limits {\"quota\":{1..99999}}",
+    NULL,
+};
+static const char *const indexes_queries[] = {"list {0..999999}", "list {0..999999}", ".dead-letters", NULL};
+
 static void lines_add(struct lines *lines, const char *text)
 {
     if (lines->count == lines->capacity) {
@@ -235,6 +256,9 @@ struct workload *workload_open(const struct lockstep_machine *table, const char 
     } else if (strcmp(machine, "sim-locks") == 0) {
         lines_add_all(&workload->commands, locks_commands);
         lines_add_all(&workload->queries, locks_queries);
+    } else if (strcmp(machine, "sim-indexes") == 0) {
+        lines_add_all(&workload->commands, indexes_commands);
+        lines_add_all(&workload->queries, indexes_queries);
     }
     return workload;
 

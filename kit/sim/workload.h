@@ -5,6 +5,7 @@
  *   counter   add and get
  *   sim-accounts  the messages of the accounts (audit.h), and the commands of workers and operators
  *   sim-locks  the commands of tests/model/sim/machines/locks.c, and those of workers and operators
+ *   sim-indexes  the commands of tests/model/sim/machines/indexes.c, and those of operators
  *   others    lines of a file (--commands, --queries), or random bytes, which every state machine must tolerate
  * In a line, {A..B} becomes a number from A to B, and {id} becomes the operation's number. {told} becomes the first
  * word of a recent reply that began with a digit, such as the id of a dead letter. If a dash follows the digits, as

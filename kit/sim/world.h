@@ -400,6 +400,14 @@ enum count {
     COUNT_REFUSED,
     COUNT_BLAMED,
     COUNT_RESENT,
+    /* Only for tests/model/sim/machines/indexes.c. */
+    COUNT_BESIDE_BUILDS,
+    COUNT_BESIDE_UNREADABLE,
+    COUNT_BESIDE_DUPLICATES,
+    COUNT_DUPLICATES_REJECTED,
+    COUNT_NOT_YET,
+    COUNT_AFTER_NOT_YET,
+    COUNT_CONVERTED_SEARCHES,
     COUNTS,
 };
 
@@ -428,8 +436,9 @@ struct world {
     } audit;
     struct {
         bool has_failure;            /* the witness has failed a tick */
-        log_position may_crash_last; /* the locks crash in no later tick: the last position of the faults */
-        log_position crashed;        /* the latest tick of this incarnation in which the locks have crashed */
+        bool is_searching;           /* the indexes have had work due ever since a tick was skipped (BG1) */
+        log_position may_crash_last; /* timers crash in no later tick: the last position of the faults */
+        log_position crashed;        /* the latest tick of this incarnation in which a timer has crashed */
     } ticks;
     struct {
         uint64_t asked_ns, log_ns; /* when the query with the tag SIM_PROBE was sent, and the leader's log time then */

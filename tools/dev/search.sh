@@ -53,7 +53,8 @@ same_runs() {
 }
 
 # The state machines that the simulator upgrades between PATH1.so and PATH2.so, as "DESCRIPTION=PATH".
-simulated_upgrades=("timers and jobs=tests/model/sim/locks" "backfills=tests/model/sim/backfill")
+simulated_upgrades=("timers and jobs=tests/model/sim/locks" "backfills=tests/model/sim/backfill"
+    "tables=tests/model/sim/indexes")
 
 # Prints the build targets of the simulator and its state machines.
 simulator_targets() {
