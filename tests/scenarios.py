@@ -9,7 +9,7 @@ import sys
 tests = pathlib.Path(__file__).resolve().parent
 wrong = 0
 rows = 0
-missing = {f"T{number}" for number in range(1, 65)}
+missing = {f"T{number}" for number in range(1, 82)}
 for number, line in enumerate((tests.parent / "tests/scenarios.md").read_text(encoding="utf-8").splitlines(), 1):
     cells = [cell.strip() for cell in line.split("|")[1:-1]]
     if len(cells) != 4 or not re.fullmatch(r"T\d+", cells[0]):

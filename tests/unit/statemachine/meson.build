@@ -16,6 +16,7 @@ foreach name, dependencies : {
   'managed_table_model': dep_items_rig,
   'managed_tables': [dep_direct, dep_unit],
   'managed_tokens': [dep_crypto, dep_direct, dep_unit],
+  'managed_traps': [dep_direct, dep_unit],
   'memtable': [dep_heap, dep_unit, declare_dependency(link_args: '-Wl,--wrap=madvise')],
   'memtable_threads': dep_unit_threads,
   'session_buckets': dep_unit,
