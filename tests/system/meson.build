@@ -151,6 +151,7 @@ system_tests = {
   'status': ['status', 'RealNodes'],
   'status_output': ['status', 'FakeNode'],
   'support': ['support'],
+  'table_repairs': ['table_repairs'],
   'tables': ['tables', 'Upgrades', 'Scripts'],
   'tables_cpp': ['tables', 'Wrapper'],
   'tables_guide': ['tutorial', 'Tables'],

@@ -286,23 +286,28 @@ TEST(the_dry_run_rejects_a_duplicate_that_the_first_steps_find)
 TEST(an_old_duplicate_is_reported_and_its_index_is_in_service)
 {
     items_fill(LARGE);
-    ck_assert_int_eq(PUT(LARGE, .code = 2), 0);
+    ck_assert_int_eq(PUT(LARGE, .code = LARGE), 0);
     items_upgrade(CODE);
-    items_settle();
+
+    /* Whoever waits for the backfill must not see it end before the duplicate is reported. */
+    while (items_have_work()) {
+        direct_tick(&machine, LOCKSTEP_TICK);
+        ck_assert_uint_eq(items_report()->backfill_count, 1);
+    }
     ck_assert_uint_eq(items_report()->backfills[0].is_stopped, BACKFILL_FAILED);
 
     const struct pb_dead_letter letter = items_only_dead_letter();
     ck_assert(slice_is(letter.message.kind, "index") && slice_is(letter.message.timer, "item.code"));
-    ck_assert(slice_is(letter.why, "item/2400 and item/0001 have the same key in the unique index item.code"));
+    ck_assert(slice_is(letter.why, "item/2400 and item/2399 have the same key in the unique index item.code"));
 
     /* A runtime that does not know indexes refuses it, instead of calling a handler. */
     ck_assert_int_eq(managed_resend_dead_letter(machine.machine, letter.id), LOCKSTEP_MALFORMED);
     ck_assert_int_eq(items_resend(), LOCKSTEP_GRPC_ALREADY_EXISTS);
 
     ck_assert(items_read_index(&by_code) == 0 && reading.count == LARGE + 1);
-    ck_assert_int_eq(PUT(7, .code = 2), LOCKSTEP_GRPC_ALREADY_EXISTS);
+    ck_assert_int_eq(PUT(7, .code = LARGE), LOCKSTEP_GRPC_ALREADY_EXISTS);
 
-    ck_assert_int_eq(PUT(1, .code = 9999), 0);
+    ck_assert_int_eq(PUT(LARGE, .code = 9999), 0);
     ck_assert_int_eq(items_resend(), 0);
     items_settle();
     ck_assert(items_read_index(&by_code) == 0 && reading.count == LARGE + 1 &&

@@ -203,7 +203,7 @@ static struct application_backfill index_progress(const struct managed *managed,
     char buffer[TABLE_PREFIX_BYTES_MAX + 1];
     struct lockstep_range rows = table_rows(index->table, buffer);
     const uint64_t total = map->count(map, MANAGED_PAIRS, &rows);
-    if (record->state.phase != INDEX_SWEEPING) rows.key = record->cursor;
+    rows.key = record->cursor;
     return (struct application_backfill){.done = total - map->count(map, MANAGED_PAIRS, &rows), .total = total};
 }
 
@@ -214,18 +214,18 @@ static void index_name_backfill(const struct index *index, char name[LOCKSTEP_WO
     for (char *mark = strpbrk(name, ".-"); mark != NULL; mark = strpbrk(mark, ".-")) *mark = '_';
 }
 
+/* A review is included, so that `machine upgrade` waits for its result. */
 void indexes_report(struct managed *managed, struct application *ret)
 {
     for (struct index index = {0}; ret->backfill_count < APPLICATION_BACKFILLS_MAX && catalog_next(managed, &index);) {
         const struct index_record record = catalog_load(managed, &index);
-        const bool is_stopped = index_is_stopped(managed, &record.state);
-        if (index_is_readable(&record.state) && !is_stopped) continue;
+        if (index_is_readable(&record.state) && record.state.phase != INDEX_REVIEWING) continue;
 
         struct application_backfill *backfill = &ret->backfills[ret->backfill_count++];
         *backfill = index_progress(managed, &index, &record);
         index_name_backfill(&index, backfill->name);
 
-        if (is_stopped)
+        if (index_is_stopped(managed, &record.state))
             backfill->is_stopped = BACKFILL_FAILED;
         else if (record.state.waits_since_ns != 0)
             backfill->is_stopped = BACKFILL_NEEDS_SPACE;

@@ -75,7 +75,14 @@ struct lockstep_bytes table_type(const struct lockstep_table_spec *table);
 /* --- catalog.c --- */
 
 /* These numbers are part of the state. A runtime that does not know a phase rebuilds the index. */
-enum index_phase { INDEX_CLEARING, INDEX_BUILDING, INDEX_VERIFYING, INDEX_READY, INDEX_SWEEPING };
+enum index_phase {
+    INDEX_CLEARING,
+    INDEX_BUILDING,
+    INDEX_VERIFYING,
+    INDEX_READY,
+    INDEX_SWEEPING,
+    INDEX_REVIEWING, /* a verification that belongs to a build, because that has passed a faulty row */
+};
 
 struct index_state {
     uint64_t phase;
@@ -104,9 +111,14 @@ void catalog_remove(struct managed *managed, const struct index *index);
 /* Advance to the next index of the catalog, or return false. Begin with {0}. */
 bool catalog_next(const struct managed *managed, struct index *index);
 
+static inline bool index_is_verified(const struct index_state *state)
+{
+    return state->phase == INDEX_VERIFYING || state->phase == INDEX_REVIEWING;
+}
+
 static inline bool index_is_readable(const struct index_state *state)
 {
-    return state->phase == INDEX_VERIFYING || state->phase == INDEX_READY || state->phase == INDEX_SWEEPING;
+    return index_is_verified(state) || state->phase == INDEX_READY || state->phase == INDEX_SWEEPING;
 }
 
 /* Whether the index has an entry for each key of each valid row. */

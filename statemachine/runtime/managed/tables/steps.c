@@ -40,7 +40,7 @@ static void index_clear(struct index_run *run)
 }
 
 /* Writes wait for a unique index, so a build that stopped at a row would prevent that row's repair. It passes the row
- * instead, and the verification reports it. Any other index stops, and so never lacks a row. */
+ * instead, and a verification then reports it. Any other index stops, and so never lacks a row. */
 static bool index_build_row(struct index_run *run, const struct decoded_row *row)
 {
     struct managed *managed = run->managed;
@@ -112,7 +112,7 @@ static void index_build(struct index_run *run)
     const uint64_t before_bytes = managed_usage_bytes(run->managed);
     if (index_walk(run, index_build_row) == WALK_IS_COMPLETE)
         catalog_begin_phase(run->managed, run->index,
-                            run->record.state.faulty_rows > 0 ? INDEX_VERIFYING : INDEX_READY);
+                            run->record.state.faulty_rows > 0 ? INDEX_REVIEWING : INDEX_READY);
 
     managed_check_quota(run->managed, before_bytes, GROWTH_OF_PROMISED_WORK);
 }

@@ -72,7 +72,7 @@ static void index_adjust_verification(struct managed *managed, const struct inde
     if (!engine->has_unfinished || engine->before.count == engine->after.count) return;
 
     struct index_record record = catalog_load(managed, index);
-    if (record.state.phase != INDEX_VERIFYING || entries_compare(&key, &record.cursor) > 0) return;
+    if (!index_is_verified(&record.state) || entries_compare(&key, &record.cursor) > 0) return;
 
     record.state.expected_entries += engine->after.count - engine->before.count;
     catalog_store(managed, index, &record);

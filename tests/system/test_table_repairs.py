@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Upgrades of a cluster whose table has an unreadable row, or whose plugin has a substitute."""
+
+from harness import settings
+from harness.case import main
+from test_machine import MachineCase, build, sha256
+
+
+class Repairs(MachineCase):
+    def version(self, name, invalid):
+        source = settings.SOURCE / "tests/system/tables/names.c"
+        return build(source, f"{self.directory}/{name}.so", f'-DINVALID="{invalid}"')
+
+    def start(self, plugin, nodes):
+        self.nodes = self.cluster(nodes=nodes, machine=plugin)
+        self.nodes.start_steady()
+        self.lockstep("propose", "a ada")
+
+    def owner(self, name):
+        return self.lockstep("query", name).strip()
+
+    def test_an_upgrade_passes_only_the_unreadable_rows_that_the_active_version_has_too(self):
+        self.start(self.version("first", "!"), nodes=1)
+        self.lockstep("propose", "b bob?")
+        stricter = self.version("stricter", "!?")
+        self.assertIn("user/b is not a valid row", self.lockstep("machine", "upgrade", stricter, code=5))
+
+        self.lockstep("propose", "c cy!")
+        self.assertIn("2 rows cannot be read", self.lockstep("machine", "upgrade", stricter, code=5))
+        shown = self.lockstep("machine", "upgrade", self.version("second", "!#"))
+        self.assertIn("warning: user/c is not a valid row", shown)
+        self.wait(lambda: "index user.name: user/c is not a valid row" in self.lockstep("dead-letters"))
+
+        self.lockstep("propose", "c cy")
+        self.assertEqual([self.owner(name) for name in ("ada", "cy", "cy!")], ["a", "c", "nobody"])
+        self.assertIn("unique index", self.lockstep("propose", "d ada", code=5))
+        self.lockstep("dead-letters", "--again", "all")
+
+    def test_replicas_that_start_a_substitute_at_different_positions_agree(self):  # TB3
+        broken, fixed = self.version("broken", "!"), self.version("fixed", "!#")
+        self.start(broken, nodes=3)
+        for name, row in (("n1", "b bob"), ("n2", "c cy")):
+            self.lockstep("member", "snapshot", name)
+            self.lockstep("propose", row)
+
+        self.nodes.stop()
+        for node in self.nodes.nodes:
+            node.start(["--machine", fixed, "--substitute-for", sha256(broken)])
+        self.wait_level()
+
+        self.lockstep("machine", "upgrade", "--configured")
+        self.lockstep("propose", "d dee")
+        self.wait_level()
+        self.assertEqual(self.owner("cy"), "c")
+
+
+if __name__ == "__main__":
+    main()
