@@ -322,6 +322,15 @@ void plan_meet_builds(struct sim_plan *plan)
     if (plan->call_timeout_ns == 0) plan->call_timeout_ns = 2 * SIM_S;
     plan->fault_ns[FAULT_UPGRADE] = plan_log_uniform(&r, 300 * SIM_MS, 2 * SIM_S);
 
+    /* Other faults leave little time for upgrades, so most seeds have fewer of them. */
+    const uint64_t thinning = plan_log_uniform(&r, 1, 16);
+    for (enum plan_fault kind = 0; kind < FAULT_UPGRADE; kind++) plan->fault_ns[kind] *= thinning;
+    plan->safety_ns /= 2;
+
+    /* Only a managed state machine can make a key forget its answer. The node trusts its snapshots. */
+    plan->shows_runtime = true;
+    plan->writes_wrong_snapshots = false;
+
     /* Only the calls of a service have idempotency keys. */
     if (!plan->has_service && !plan->has_stubs) plan->sessions.keys_max = 2048;
     plan->has_service |= !plan->has_stubs;

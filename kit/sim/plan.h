@@ -129,6 +129,7 @@ struct sim_plan {
     uint32_t sessions_per_100; /* of the clients, those that have sessions */
     struct session_limits sessions;
     bool has_service;   /* the witness has a service: half of the clients call it, and there are streams */
+    bool shows_runtime; /* the witness lets the runner see the real kind of state machine */
     bool evicts_keys;   /* sessions.keys_max is small, so clients do not rely on their idempotency keys */
     bool omits_keys;    /* that table was full in the slow phase, so commands get no keys until its end */
     bool has_transfers; /* clients of the accounts ask for transfers, whose replies are deferred */

@@ -5,8 +5,8 @@
  * Every other version runs the second file, if there is such a file.
  * If the workload calls the state machine's own service, the witness offers that service. Otherwise it adds one in
  * some seeds (service.c).
- * The runner sees a plain state machine, whatever the real machine is, so a second process verifies each snapshot
- * (N5).
+ * Unless the plan shows the runtime, the runner sees a plain state machine, whatever the real machine is. So a second
+ * process verifies each snapshot (N5).
  * The witness lets calls fail as defects.c decides, but never while the real machine is in a call.
  *
  * In the names below, *outer* is the runner's side and *inner* is the real state machine. A simulated crash is a
@@ -758,7 +758,7 @@ static const struct lockstep_machine *witness_load(struct sim_host *host, const 
 void witness_open(struct world *world)
 {
     static const char *const contents[SIM_VERSIONS] = {"version 1", "version 2", "version 3", "version 4", "version 5"};
-    /* The kind stays RUNTIME_NONE, so that the node verifies the snapshots, which the witness may falsify. */
+    /* The kind is usually RUNTIME_NONE, so that the node verifies the snapshots, which the witness may falsify. */
     static struct lockstep_runtime runtimes[SIM_VERSIONS];
     struct lockstep_runtime runtime = {.size = sizeof runtime, .answer = witness_answer};
     const struct lockstep_machine *inner = copies_fresh(world->copies, 0);
@@ -782,6 +782,10 @@ void witness_open(struct world *world)
         const struct lockstep_machine *real = copies_fresh(witness_copies(world, version), 0);
         runtime.uses_map = runtime_of(real)->uses_map;
         runtime.check_rows = runtime_of(real)->check_rows != NULL ? witness_check_rows : NULL;
+        if (world->plan.shows_runtime) {
+            runtime.kind = runtime_of(real)->kind;
+            table.definition = real->definition;
+        }
         runtimes[version] = runtime;
         table.runtime = real->runtime != NULL ? &runtimes[version] : NULL;
 

@@ -425,7 +425,7 @@ static bool model_loop(struct model *model)
 
 /* --- commands and timers --- */
 
-enum { BACKLOG_TICKS = 16, TICK_CHANGES = 4096, DELAY_MS_MAX = 200 };
+enum { BACKLOG_TICKS = 12, TICK_CHANGES = 4096, DELAY_MS_MAX = 200 };
 
 static void model_set_timer(struct model *model, const char *verb)
 {
@@ -507,6 +507,17 @@ static int indexes_on_timer(struct lockstep_state *state, struct lockstep_bytes 
     return indexes_apply(state, line);
 }
 
+/* Begin with a full table, so that even the first build takes a while. */
+static int indexes_init(struct lockstep_state *state)
+{
+    struct model model = {.state = state};
+    for (uint8_t id = 0; id < IDS; id++) {
+        const uint8_t key = id % 2 == 0 ? 0 : id;
+        (void)model_put(&model, id, (struct item){FORM_PLAIN, id % RANKS, key, key, key, id % (1 << TAGS)});
+    }
+    return 0;
+}
+
 /* --- queries --- */
 
 /* The reply has the page tokens, on which the replicas must agree. */
@@ -543,4 +554,4 @@ static int indexes_query(struct lockstep_state *state, struct lockstep_bytes lin
 }
 
 LOCKSTEP_MANAGED("sim-indexes", "1", .apply = indexes_apply, .query = indexes_query, .on_timer = indexes_on_timer,
-                 .schema = &schema);
+                 .init = indexes_init, .schema = &schema);
