@@ -55,11 +55,14 @@ bool divergence_changes_reply(struct member *m, const struct lockstep_command *c
     return m->first_reply.is_changed;
 }
 
-/* Like world_step(). A slow leader may hand over to the chosen follower, whose partition would then keep the log from
- * the voters that have to outvote it. That is another fault (D7), so the partition ends as soon as this member leads. */
-static bool divergence_step(struct world *world, const struct member *wrong, uint64_t end_ns)
+/* Like world_step(). A slow leader may hand over. The partition would then isolate the chosen follower, or, if that one
+ * leads, keep the log from the voters that have to outvote it (D7). Those are other faults, so the partition ends. */
+static bool divergence_step(struct world *world, const struct member *wrong, raft_member leader, uint64_t end_ns)
 {
-    if (wrong->host.node != NULL && raft_is_leader(wrong->host.node->raft)) divergence_partition(world, wrong, false);
+    for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
+        if (m->id != leader && m->host.node != NULL && raft_is_leader(m->host.node->raft))
+            divergence_partition(world, wrong, false);
+
     return world_step(world, end_ns);
 }
 
@@ -68,15 +71,18 @@ void divergence_expect_outvoted(struct world *world)
     struct member *wrong = divergence_choose(world);
     if (wrong == NULL) return;
 
+    const raft_member leader = wrong->host.node->leader;
     divergence_partition(world, wrong, true);
     const bool is_unwatched = world->watcher_count == 0; /* a watcher would see a follower's changed reply */
     world->changes_next_reply = random_chance(&world->random, 1, 2) && is_unwatched;
-    for (uint64_t end_ns = world->now_ns + SIM_S; world->changes_next_reply && divergence_step(world, wrong, end_ns);)
+    for (uint64_t end_ns = world->now_ns + SIM_S;
+         world->changes_next_reply && divergence_step(world, wrong, leader, end_ns);)
         continue;
     world->changes_next_reply = false;
 
     world->to_diverge = wrong;
-    for (uint64_t end_ns = world->now_ns + SIM_S; world->diverged == 0 && divergence_step(world, wrong, end_ns);)
+    for (uint64_t end_ns = world->now_ns + SIM_S;
+         world->diverged == 0 && divergence_step(world, wrong, leader, end_ns);)
         continue;
     world->to_diverge = NULL;
 
@@ -86,7 +92,7 @@ void divergence_expect_outvoted(struct world *world)
     const uint64_t end_ns = world->now_ns + OUTVOTED_NS;
     while (world->diverged != 0 && wrong->host.node != NULL && node->counters.machine_starts == machine_starts &&
            !node_machine_refuses(node))
-        if (!divergence_step(world, wrong, end_ns))
+        if (!divergence_step(world, wrong, leader, end_ns))
             world_violated(world, "A35: n%u has a wrong state, and still answers", wrong->i + 1);
 
     divergence_partition(world, wrong, false);
