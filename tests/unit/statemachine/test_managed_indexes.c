@@ -217,6 +217,7 @@ TEST(a_correct_index_stays_readable_while_it_is_verified_beside_writes) /* TB3 *
     while (items_have_work()) {
         direct_tick(&machine, LOCKSTEP_TICK);
         ck_assert_int_eq(items_read_index(&by_group), 0);
+        ck_assert(!((struct managed *)machine.machine)->tables.has_sweep);
     }
 }
 
@@ -328,6 +329,18 @@ TEST(a_row_on_which_a_new_function_fails_is_found_and_can_be_deleted)
     ck_assert_int_eq(direct_method(&machine, KIND_DROP_DEAD_LETTER, &drop), 0);
     items_settle();
     ck_assert(items_read_index(&by_code) == 0 && items_read_index(&by_group) == 0 && reading.first_count == 0);
+}
+
+TEST(a_unique_build_passes_an_unreadable_row_so_that_it_can_be_replaced) /* TB4 */
+{
+    items_fill(LARGE);
+    ck_assert_int_eq(PUT(7, .code = 8, .is_unreadable = true), 0);
+    items_upgrade(CODE);
+    (void)items_settle();
+    ck_assert(slice_is(items_only_dead_letter().why, "item/0007 is not a valid row"));
+
+    ck_assert_int_eq(PUT(7, .code = 9), LOCKSTEP_GRPC_ALREADY_EXISTS);
+    ck_assert_int_eq(PUT(7, .code = 8), 0);
 }
 
 TEST(the_dry_run_finds_an_invalid_row_even_without_an_index)
