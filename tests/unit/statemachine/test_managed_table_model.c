@@ -18,6 +18,8 @@ static const struct lockstep_index_spec *const specs[INDEXES] = {&by_group, &by_
 static struct random dice;
 static unsigned complete; /* the indexes that could be read after the last call, as bits */
 
+static bool has_had_unreadable_row; /* since all indexes were last ready */
+
 static unsigned roll(unsigned sides)
 {
     return (unsigned)random_below(&dice, sides);
@@ -27,11 +29,6 @@ static unsigned roll(unsigned sides)
 static unsigned model_declared(void)
 {
     return (version.indexes & ALL) | ((version.indexes & OTHER_GROUP) != 0 ? GROUP : 0);
-}
-
-static bool model_is_complete(void)
-{
-    return complete == model_declared();
 }
 
 /* --- scans --- */
@@ -129,6 +126,9 @@ static void model_check(void)
 
     ck_assert_uint_eq(complete & model_declared() & ~readable, 0);
     complete = readable;
+
+    if (!items_have_work() && items_report()->backfill_count == 0) has_had_unreadable_row = false;
+    for (unsigned id = 0; id < ROWS; id++) has_had_unreadable_row |= model[id].is_unreadable;
 }
 
 /* --- single writes --- */
@@ -158,8 +158,7 @@ static void model_write(void)
     const struct item old = model[wanted.id];
     const uint16_t code = wanted.item.code;
 
-    /* Only an earlier build stores an unreadable row, and the next one would begin an incomplete index again. */
-    wanted.item.is_unreadable = wanted.item.exists && !wanted.is_raw && model_is_complete() && roll(25) == 0;
+    wanted.item.is_unreadable = wanted.item.exists && !wanted.is_raw && roll(25) == 0;
 
     const bool adds_key = (version.indexes & CODE) != 0 && code != 0 && (old.code != code || old.is_unreadable);
     int32_t expected = wanted.code;
@@ -256,11 +255,15 @@ static void model_restart(void)
 static void model_upgrade(void)
 {
     const unsigned indexes = roll(2) == 0 ? roll(ALL + 1) : version.indexes;
+    const bool may_have_gaps = items_report()->backfill_count > 0 && has_had_unreadable_row;
     const bool swaps_build = (indexes & (GROUP | OTHER_GROUP)) != 0 && roll(2) == 0;
     items_upgrade(swaps_build ? indexes ^ GROUP ^ OTHER_GROUP : indexes);
+
+    /* The new build may be able to read a row that the unique index lacks. */
+    if (may_have_gaps) complete &= ~(unsigned)CODE;
 }
 
-/* The only event that takes complete indexes out of service. */
+/* This takes all indexes out of service. */
 static void model_write_in_old_runtime(void)
 {
     const unsigned id = roll(ROWS);
@@ -330,6 +333,7 @@ TEST(tables_keep_their_promises_after_every_call)
 
     model_repair();
     items_upgrade(ALL);
+    complete &= ~(unsigned)CODE;
     machine.time_ns += BACKGROUND_RETRY_NS;
     while (items_have_work()) {
         machine.time_ns += LOCKSTEP_SECONDS(1);

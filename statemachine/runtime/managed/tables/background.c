@@ -203,7 +203,7 @@ static struct application_backfill index_progress(const struct managed *managed,
     char buffer[TABLE_PREFIX_BYTES_MAX + 1];
     struct lockstep_range rows = table_rows(index->table, buffer);
     const uint64_t total = map->count(map, MANAGED_PAIRS, &rows);
-    rows.key = record->cursor;
+    if (record->state.phase != INDEX_SWEEPING) rows.key = record->cursor;
     return (struct application_backfill){.done = total - map->count(map, MANAGED_PAIRS, &rows), .total = total};
 }
 
@@ -214,12 +214,13 @@ static void index_name_backfill(const struct index *index, char name[LOCKSTEP_WO
     for (char *mark = strpbrk(name, ".-"); mark != NULL; mark = strpbrk(mark, ".-")) *mark = '_';
 }
 
-/* A review is included, so that `machine upgrade` waits for its result. */
+/* A build that has passed a faulty row stays a backfill, so that `machine upgrade` waits for the dead letter. */
 void indexes_report(struct managed *managed, struct application *ret)
 {
     for (struct index index = {0}; ret->backfill_count < APPLICATION_BACKFILLS_MAX && catalog_next(managed, &index);) {
         const struct index_record record = catalog_load(managed, &index);
-        if (index_is_readable(&record.state) && record.state.phase != INDEX_REVIEWING) continue;
+        if (index_is_readable(&record.state) && (record.state.flaws & (INDEX_HAS_DUPLICATES | INDEX_HAS_GAPS)) == 0)
+            continue;
 
         struct application_backfill *backfill = &ret->backfills[ret->backfill_count++];
         *backfill = index_progress(managed, &index, &record);

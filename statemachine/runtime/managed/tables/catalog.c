@@ -31,9 +31,10 @@ void catalog_store(struct managed *managed, const struct index *index, const str
                        NEVER);
 }
 
-void catalog_begin_phase(struct managed *managed, const struct index *index, enum index_phase phase)
+void catalog_begin_phase(struct managed *managed, const struct index *index, enum index_phase phase,
+                         enum index_flaws flaws)
 {
-    catalog_store(managed, index, &(struct index_record){.state.phase = phase});
+    catalog_store(managed, index, &(struct index_record){.state = {.phase = phase, .flaws = flaws}});
     if (phase == INDEX_READY) return;
 
     managed->tables.due_ns = 0;

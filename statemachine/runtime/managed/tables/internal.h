@@ -75,20 +75,22 @@ struct lockstep_bytes table_type(const struct lockstep_table_spec *table);
 /* --- catalog.c --- */
 
 /* These numbers are part of the state. A runtime that does not know a phase rebuilds the index. */
-enum index_phase {
-    INDEX_CLEARING,
-    INDEX_BUILDING,
-    INDEX_VERIFYING,
-    INDEX_READY,
-    INDEX_SWEEPING,
-    INDEX_REVIEWING, /* a verification that belongs to a build, because that has passed a faulty row */
+enum index_phase : uint32_t { INDEX_CLEARING, INDEX_BUILDING, INDEX_VERIFYING, INDEX_READY, INDEX_SWEEPING };
+
+/* What is wrong with an index that is not ready. Only a complete verification, or clearing the index, ends a flaw. A
+ * runtime of 0.6 takes a flaw for an unknown phase. */
+enum index_flaws : uint32_t {
+    INDEX_HAS_DUPLICATES = 1,    /* the build of a unique index has passed a duplicate */
+    INDEX_HAS_GAPS = 2,          /* it has passed an invalid row, which therefore has no entries */
+    INDEX_HAS_STALE_ENTRIES = 4, /* an invalid row was replaced or deleted, and may have left its entries */
 };
 
 struct index_state {
-    uint64_t phase;
+    enum index_phase phase;
+    enum index_flaws flaws;
     union {
         uint64_t removed_entries;  /* clearing: so far */
-        uint64_t faulty_rows;      /* building: the duplicates and invalid rows that a unique index has passed */
+        uint64_t rows_left;        /* building: after the cursor, at the end of the last step */
         uint64_t expected_entries; /* verifying: what the rows up to the cursor should have */
     };
     uint64_t waits_since_ns; /* when the quota rejected the last step; 0 = it did not */
@@ -105,20 +107,16 @@ struct index_record {
 /* An index without a row counts as clearing. */
 struct index_record catalog_load(const struct managed *managed, const struct index *index);
 void catalog_store(struct managed *managed, const struct index *index, const struct index_record *record);
-void catalog_begin_phase(struct managed *managed, const struct index *index, enum index_phase phase);
+void catalog_begin_phase(struct managed *managed, const struct index *index, enum index_phase phase,
+                         enum index_flaws flaws);
 void catalog_remove(struct managed *managed, const struct index *index);
 
 /* Advance to the next index of the catalog, or return false. Begin with {0}. */
 bool catalog_next(const struct managed *managed, struct index *index);
 
-static inline bool index_is_verified(const struct index_state *state)
-{
-    return state->phase == INDEX_VERIFYING || state->phase == INDEX_REVIEWING;
-}
-
 static inline bool index_is_readable(const struct index_state *state)
 {
-    return index_is_verified(state) || state->phase == INDEX_READY || state->phase == INDEX_SWEEPING;
+    return state->phase == INDEX_VERIFYING || state->phase == INDEX_READY || state->phase == INDEX_SWEEPING;
 }
 
 /* Whether the index has an entry for each key of each valid row. */
@@ -226,13 +224,6 @@ struct own_writes own_writes_begin(struct managed *managed, const struct lockste
 static inline struct own_writes own_writes_restart(const struct own_writes *writes)
 {
     return (struct own_writes){writes->table, writes->index, writes->began, writes->began, NULL, 0, 0};
-}
-
-/* The id of the row at the scan's position. */
-static inline struct lockstep_bytes own_writes_id(const struct own_writes *writes,
-                                                  const struct lockstep_range *position)
-{
-    return writes->index != NULL ? entry_id(position) : bytes_after(position->key, strlen(writes->table->name) + 1);
 }
 
 /* Whether the call has begun a scan of this table, so that its changes must be recorded. */

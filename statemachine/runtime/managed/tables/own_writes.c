@@ -115,18 +115,11 @@ static bool scan_range_has_passed(const struct lockstep_range *range, struct loc
 }
 
 /* How often the scan may still find a row, given its first change. */
-static size_t visits_left(const struct own_writes *writes, const struct lockstep_range *position,
-                          const struct row_change *change)
+static size_t visits_left(const struct lockstep_range *position, const struct row_change *change)
 {
     if (change->is_created) return 0;
 
-    /* The old keys of an invalid row are unknown, but the scan knows which row it has just found. */
     bool was_in_range = false;
-    if (position->value.at != NULL) {
-        const struct lockstep_bytes current = own_writes_id(writes, position);
-        was_in_range = entries_compare(&current, &change->id) == 0;
-    }
-
     size_t ahead = 0;
     for (size_t i = 0; i < change->old_count; i++) {
         if (!scan_range_contains(position, change->old_keys[i])) continue;
@@ -150,7 +143,7 @@ void own_writes_read(struct managed *managed, struct own_writes *writes, const s
         struct row_visits *slot = visits_find(managed, writes, change->id);
         if (slot->first != NULL) continue;
 
-        *slot = (struct row_visits){change, visits_left(writes, position, change)};
+        *slot = (struct row_visits){change, visits_left(position, change)};
         writes->count++;
     }
 }

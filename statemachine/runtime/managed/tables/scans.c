@@ -183,7 +183,8 @@ static bool scan_advance(struct managed *managed, struct own_writes *writes, str
                                  : lockstep_next(&managed->call.interface, position)) {
         if (may_be_stale && entry_is_stale(managed, &index, position)) continue;
 
-        const struct lockstep_bytes id = own_writes_id(writes, position);
+        const struct lockstep_bytes id =
+            writes->index != NULL ? entry_id(position) : bytes_after(position->key, strlen(writes->table->name) + 1);
         if (writes->count > 0 && own_writes_hide(managed, writes, id)) continue;
 
         *ret_id = id;

@@ -8,15 +8,18 @@
 
 #include "statemachine/runtime/managed/tables/internal.h"
 
+enum { EXTRA_ROWS_PER_COST = 16 }; /* bounds the pause of a step that catches up */
+
 struct index_run {
     struct managed *managed;
     const struct index *index;
     struct index_record record;
     uint64_t cost;
+    uint64_t extra_rows; /* to visit without cost */
     char *why;
 };
 
-/* Remove the entries that existed when the phase began. Those before the cursor were written by this version. */
+/* Writes add no entries in this phase. */
 static void index_clear(struct index_run *run)
 {
     struct managed *managed = run->managed;
@@ -34,7 +37,7 @@ static void index_clear(struct index_run *run)
     if (run->cost == managed->tables.step_cost)
         catalog_store(managed, run->index, &run->record);
     else if (run->index->spec != NULL)
-        catalog_begin_phase(managed, run->index, INDEX_BUILDING);
+        catalog_begin_phase(managed, run->index, INDEX_BUILDING, 0);
     else
         catalog_remove(managed, run->index);
 }
@@ -53,13 +56,12 @@ static bool index_build_row(struct index_run *run, const struct decoded_row *row
         return false;
     }
 
-    bool is_faulty = code != 0;
+    if (code != 0) run->record.state.flaws |= INDEX_HAS_GAPS;
     for (size_t i = 0; i < list->count; i++) {
-        is_faulty |= entry_has_duplicate(managed, run->index, list->entries[i], row, run->why);
+        if (entry_has_duplicate(managed, run->index, list->entries[i], row, run->why))
+            run->record.state.flaws |= INDEX_HAS_DUPLICATES;
         entry_put(managed, list->entries[i], row);
     }
-
-    run->record.state.faulty_rows += is_faulty ? 1 : 0;
     return true;
 }
 
@@ -74,13 +76,13 @@ static bool index_verify_row(struct index_run *run, const struct decoded_row *ro
     if (result == ENTRIES_UNKNOWN) managed_call_refuse(&managed->call, LOCKSTEP_FAULTED, "%s", run->why);
 
     /* Nobody knows how many more entries are missing, so the index cannot be read or repaired in place. */
-    if (result == ENTRIES_MISSING) catalog_begin_phase(managed, run->index, INDEX_CLEARING);
+    if (result == ENTRIES_MISSING) catalog_begin_phase(managed, run->index, INDEX_CLEARING, 0);
     return result == ENTRIES_CORRECT;
 }
 
 enum index_walk { WALK_CONTINUES, WALK_IS_COMPLETE, WALK_HAS_FAILED };
 
-/* Visit the rows after the cursor, and store the new cursor if rows remain. */
+/* Visit the next rows after the cursor, and advance it. */
 static enum index_walk index_walk(struct index_run *run,
                                   bool (*visit)(struct index_run *run, const struct decoded_row *row))
 {
@@ -98,32 +100,62 @@ static enum index_walk index_walk(struct index_run *run,
         row_release(&row);
         if (!has_succeeded) return WALK_HAS_FAILED;
 
-        run->cost += 1 + managed->tables.after.count + rows.value.count / 1024;
+        if (run->extra_rows > 0)
+            run->extra_rows--;
+        else
+            run->cost += 1 + managed->tables.after.count + rows.value.count / 1024;
         managed_call_progresses(&managed->call);
     }
 
     run->record.cursor = rows.key;
-    catalog_store(managed, run->index, &run->record);
     return WALK_CONTINUES;
+}
+
+static uint64_t index_count_rows_left(const struct index_run *run)
+{
+    char buffer[TABLE_PREFIX_BYTES_MAX + 1];
+    struct lockstep_range rows = table_rows(run->index->table, buffer);
+    rows.key = run->record.cursor;
+    return run->managed->call.map->count(run->managed->call.map, MANAGED_PAIRS, &rows);
+}
+
+static enum index_phase index_phase_after_build(enum index_flaws flaws)
+{
+    if ((flaws & INDEX_HAS_STALE_ENTRIES) != 0) return INDEX_SWEEPING;
+    return flaws != 0 ? INDEX_VERIFYING : INDEX_READY;
 }
 
 static void index_build(struct index_run *run)
 {
-    const uint64_t before_bytes = managed_usage_bytes(run->managed);
-    if (index_walk(run, index_build_row) == WALK_IS_COMPLETE)
-        catalog_begin_phase(run->managed, run->index,
-                            run->record.state.faulty_rows > 0 ? INDEX_REVIEWING : INDEX_READY);
+    struct managed *managed = run->managed;
+    struct index_state *state = &run->record.state;
+    const uint64_t before_bytes = managed_usage_bytes(managed);
 
-    managed_check_quota(run->managed, before_bytes, GROWTH_OF_PROMISED_WORK);
+    /* Commands may add rows after the cursor faster than the steps advance, so a step also visits as many as are new. */
+    const uint64_t rows_left = run->record.cursor.count > 0 ? index_count_rows_left(run) : 0;
+    if (rows_left > state->rows_left)
+        run->extra_rows = MIN(rows_left - state->rows_left, EXTRA_ROWS_PER_COST * managed->tables.step_cost);
+
+    const enum index_walk walk = index_walk(run, index_build_row);
+    if (walk == WALK_IS_COMPLETE) {
+        catalog_begin_phase(managed, run->index, index_phase_after_build(state->flaws), state->flaws);
+    } else if (walk == WALK_CONTINUES) {
+        state->rows_left = index_count_rows_left(run);
+        catalog_store(managed, run->index, &run->record);
+    }
+
+    managed_check_quota(managed, before_bytes, GROWTH_OF_PROMISED_WORK);
 }
 
 /* If each row has its entries, and their number is that of the index, then the index has no others. */
 static void index_verify(struct index_run *run)
 {
-    if (index_walk(run, index_verify_row) != WALK_IS_COMPLETE) return;
+    const enum index_walk walk = index_walk(run, index_verify_row);
+    if (walk == WALK_CONTINUES) catalog_store(run->managed, run->index, &run->record);
+    if (walk != WALK_IS_COMPLETE) return;
 
     const bool is_exact = entries_verify_count(run->managed, run->index, run->record.state.expected_entries, run->why);
-    catalog_begin_phase(run->managed, run->index, is_exact ? INDEX_READY : INDEX_SWEEPING);
+    catalog_begin_phase(run->managed, run->index, is_exact ? INDEX_READY : INDEX_SWEEPING, 0);
 }
 
 /* Remove the entries that match no row. A verification may have been interrupted for this, so one follows. */
@@ -135,7 +167,7 @@ static void index_sweep(struct index_run *run)
 
     while (run->cost < managed->tables.step_cost) {
         if (!managed_call_next(&managed->call, MANAGED_ROWS, &entries)) {
-            catalog_begin_phase(managed, run->index, INDEX_VERIFYING);
+            catalog_begin_phase(managed, run->index, INDEX_VERIFYING, run->record.state.flaws);
             return;
         }
 

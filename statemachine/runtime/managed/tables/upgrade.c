@@ -54,10 +54,13 @@ static void index_adopt(struct managed *managed, const struct index *index, bool
     if (index_is_stopped(managed, &state) && dead_letter_find(&managed->background, state.dead_letter, &letter) == 0)
         dead_letter_remove_copies(&managed->background, &letter, letter.head.copies);
 
-    if (!is_maintained || index->spec == NULL || !index_is_readable(&state))
-        catalog_begin_phase(managed, index, INDEX_CLEARING);
+    /* This build may be able to read the rows that the previous one could not, and so could not index or sweep. */
+    if (!is_maintained || index->spec == NULL || !index_is_readable(&state) || (state.flaws & INDEX_HAS_GAPS) != 0)
+        catalog_begin_phase(managed, index, INDEX_CLEARING, 0);
+    else if (state.phase == INDEX_SWEEPING || (state.flaws & INDEX_HAS_STALE_ENTRIES) != 0)
+        catalog_begin_phase(managed, index, INDEX_SWEEPING, INDEX_HAS_STALE_ENTRIES);
     else
-        catalog_begin_phase(managed, index, state.phase == INDEX_SWEEPING ? INDEX_SWEEPING : INDEX_VERIFYING);
+        catalog_begin_phase(managed, index, INDEX_VERIFYING, 0);
 }
 
 bool indexes_adopt(struct managed *managed, enum index_seal seal)
@@ -77,7 +80,7 @@ bool indexes_adopt(struct managed *managed, enum index_seal seal)
         for (size_t k = 0; k < table_index_count(table); k++) {
             const struct index index = index_of(table, table->indexes[k]);
             if (catalog_load(managed, &index).state.phase == INDEX_CLEARING)
-                catalog_begin_phase(managed, &index, INDEX_CLEARING);
+                catalog_begin_phase(managed, &index, INDEX_CLEARING, 0);
         }
     }
 

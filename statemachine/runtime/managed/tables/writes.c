@@ -29,6 +29,9 @@ static void index_insert(struct managed *managed, const struct index *index, str
         return;
     }
 
+    /* The build visits this row anyway, and new entries could keep the clearing from ending. */
+    if (managed->tables.has_unfinished && catalog_load(managed, index).state.phase == INDEX_CLEARING) return;
+
     char why[WHY_BYTES];
     const bool is_duplicate = entry_has_duplicate(managed, index, entry, row, why);
 
@@ -72,21 +75,25 @@ static void index_adjust_verification(struct managed *managed, const struct inde
     if (!engine->has_unfinished || engine->before.count == engine->after.count) return;
 
     struct index_record record = catalog_load(managed, index);
-    if (!index_is_verified(&record.state) || entries_compare(&key, &record.cursor) > 0) return;
+    if (record.state.phase != INDEX_VERIFYING || entries_compare(&key, &record.cursor) > 0) return;
 
     record.state.expected_entries += engine->after.count - engine->before.count;
     catalog_store(managed, index, &record);
 }
 
-/* An index that a dead letter has stopped stays stopped, so that resending that dead letter continues it. */
-static void index_begin_sweep(struct managed *managed, const struct index *index)
+/* An incomplete index is swept after its build. One that a dead letter has stopped stays stopped. */
+static void index_plan_sweep(struct managed *managed, const struct index *index)
 {
-    const struct index_state state = catalog_load(managed, index).state;
-    if (!index_is_readable(&state)) return;
+    struct index_record record = catalog_load(managed, index);
+    record.state.flaws |= INDEX_HAS_STALE_ENTRIES;
 
-    catalog_begin_phase(managed, index, INDEX_SWEEPING);
-    catalog_store(managed, index,
-                  &(struct index_record){.state = {.phase = INDEX_SWEEPING, .dead_letter = state.dead_letter}});
+    if (index_is_readable(&record.state)) {
+        const struct index_state old = record.state;
+        catalog_begin_phase(managed, index, INDEX_SWEEPING, old.flaws);
+        record = (struct index_record){
+            .state = {.phase = INDEX_SWEEPING, .flaws = old.flaws, .dead_letter = old.dead_letter}};
+    }
+    catalog_store(managed, index, &record);
 }
 
 /* old, row  NULL = the row did not exist, or is being deleted */
@@ -100,7 +107,7 @@ static void index_update(struct managed *managed, const struct index *index, str
 
     /* A bad row must remain replaceable. Its entries are unknown, so a sweep looks for them. */
     const bool is_bad = old != NULL && entries_compute(managed, index, old, &engine->before, why) != 0;
-    if (is_bad) index_begin_sweep(managed, index);
+    if (is_bad) index_plan_sweep(managed, index);
 
     const int code = row != NULL ? entries_compute(managed, index, row, &engine->after, why) : 0;
     if (code == LOCKSTEP_FAULTED) (void)lockstep_fault(&managed->call.interface, lockstep_text(why));
@@ -112,8 +119,10 @@ static void index_update(struct managed *managed, const struct index *index, str
     const bool has_moved = index_apply_difference(managed, index, row);
     index_adjust_verification(managed, index, key);
 
-    if ((has_moved || old == NULL) && own_writes_matter(managed, index->table))
-        own_writes_record(managed, index->table, index->spec, row != NULL ? row->id : old->id, old == NULL,
+    /* A scan may have passed the unknown keys of a bad row, so its replacement counts as a new row. */
+    const bool is_created = old == NULL || is_bad;
+    if ((has_moved || is_created) && own_writes_matter(managed, index->table))
+        own_writes_record(managed, index->table, index->spec, row != NULL ? row->id : old->id, is_created,
                           engine->before.entries, engine->before.count);
 }
 
