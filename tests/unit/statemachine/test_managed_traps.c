@@ -353,6 +353,18 @@ TEST(a_build_continues_after_a_restart)
     ck_assert(can_list());
 }
 
+TEST(a_build_finishes_although_rows_are_appended_faster_than_it_advances)
+{
+    add_fillers('m', MANY);
+    switch_to(INDEXED);
+
+    for (unsigned ticks = 0; !can_list(); ticks++) {
+        ck_assert_uint_lt(ticks, MANY);
+        add_fillers('m', 2 * STEP_COST);
+        ck_assert(tick_if_due());
+    }
+}
+
 TEST(an_index_that_returns_while_it_is_being_removed_has_none_of_its_old_entries)
 {
     switch_to(UNIQUE);
@@ -373,4 +385,55 @@ TEST(the_index_of_an_empty_table_can_be_used_immediately)
 
     SAY("a=x", 0);
     EXPECT_INDEX("a");
+}
+
+/* --- rows on which the index fails --- */
+
+TEST_LOOP(an_unreadable_row_that_is_replaced_during_a_build_leaves_no_entry, 0, 2)
+{
+    add_fillers('m', MANY);
+    switch_to(INDEXED);
+
+    SAY("a=?x", 0);
+    SAY(_i == 0 ? "a" : "a=y", 0);
+    while (!can_list()) ck_assert(tick_if_due());
+    EXPECT_INDEX(_i == 0 ? "" : "a");
+}
+
+TEST(a_row_that_a_build_could_not_read_is_not_missing_for_a_version_that_can)
+{
+    add_fillers('m', MANY);
+    SAY("z=?x", 0);
+    switch_to(UNIQUE);
+    (void)tick_until_idle();
+
+    switch_to(UNIQUE | READS_ALL);
+    do {
+        ck_assert_int_ne(direct_say(&machine, "b=x"), 0);
+        if (can_list()) EXPECT_INDEX("z");
+    } while (tick_if_due());
+    EXPECT_INDEX("z");
+}
+
+TEST(a_row_that_a_sweep_could_not_read_has_no_old_entry_for_a_version_that_can)
+{
+    add_fillers('m', MANY);
+    switch_to(INDEXED);
+    (void)tick_until_idle();
+    SAY("z=?x", 0);
+    SAY("z=?y", 0);
+    (void)tick_until_idle();
+
+    switch_to(INDEXED | READS_ALL);
+    do EXPECT_INDEX("z");
+    while (tick_if_due());
+}
+
+TEST(a_scan_does_not_meet_an_unreadable_row_again_that_it_has_repaired)
+{
+    switch_to(INDEXED);
+    SAY("a=?1 b=2 c=3", 0);
+
+    SAY("next next a=9 rest", 0);
+    EXPECT_REPLY("abc");
 }
