@@ -135,6 +135,7 @@ system_tests = {
   'retries': ['retries'],
   'runtimes': ['runtimes', 'Runtimes'],
   'rust': ['rust', 'WithoutProst', 'Files'],
+  'rust_rows': ['rust', 'Rows'],
   'rust_template': ['rust', 'Template'],
   'service': ['service'],
   'service_guide': ['guide', 'Service'],

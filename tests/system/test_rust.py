@@ -28,6 +28,11 @@ lib = { path = "notes.rs", crate-type = ["cdylib"] }
 dependencies = { lockstep-state = { path = "lockstep-state" } }
 profile.dev.debug = 0
 """
+ROWS_MANIFEST = """package = { name = "rows", version = "1.0.0", edition = "2021" }
+lib = { path = "rows.rs", crate-type = ["cdylib"] }
+dependencies = { lockstep-state = { path = "lockstep-state", features = ["prost"] }, prost = "*" }
+profile.dev.debug = 0
+"""
 
 
 class CargoCase(Case):
@@ -75,6 +80,24 @@ class WithoutProst(CargoCase):
 
         self.shell("cargo check --all-targets")
         self.assertIn("linking needs liblockstep-machine.a; install", self.shell("! cargo build 2>&1"))
+
+
+class Rows(CargoCase):
+    """prost without its code generator, which takes much longer to compile."""
+
+    def test_updates_keep_unknown_fields_and_only_readable_messages_are_stored(self):
+        self.environment.update(self.enterContext(rust.with_prost()))
+        self.shell("lockstep machine new rows --rust && rm build.rs")
+        shutil.copy(settings.SOURCE / "tests/system/rust/rows.rs", self.project)
+        (self.project / "Cargo.toml").write_text(ROWS_MANIFEST)
+
+        self.assertRegex(self.shell("cargo test"), r"ok\. 1\d passed")
+
+        script = "store replace list 101\nstore timer list 101\n"
+        log = self.shell("lockstep machine run $CARGO_TARGET_DIR/debug/librows.so 2>&1 || true", input=script)
+        cause = r"could not be read again as rows::new::Node: it has more than 100 levels .* \(rows.rs:\d+\)"
+        self.assertRegex(log, f"the row indexed/deep {cause}")
+        self.assertRegex(log, f"the message {cause}")
 
 
 class Template(CargoCase):
