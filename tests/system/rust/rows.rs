@@ -60,7 +60,7 @@ version!(new, "8, 9, 20", { #[prost(string, tag = "20")] Added(String) }, {
 use new::{Choice, Node};
 
 #[derive(Clone, Copy, Debug, prost::Enumeration)]
-enum Color {
+pub enum Color {
     Red = 0,
     Green = 1,
 }
@@ -444,19 +444,17 @@ fn store(state: &State, place: &str, node: &Node) {
     }
 }
 
-fn edit_the_deepest_message(state: &State) -> Result {
+/// The row has as many levels as prost reads. The last one cannot have an unknown field.
+fn edit_a_deep_message(state: &State) -> Result {
     let deep = |count| {
-        (0..99).fold(
-            Node {
-                count,
-                ..parent(named("a", ""))
-            },
-            |node, _| Node {
-                secret: "x".into(),
-                ..parent(node)
-            },
-        )
+        let wrap = |node, level| Node {
+            count: if level == 12 { count } else { 0 },
+            secret: "x".into(),
+            ..parent(node)
+        };
+        (0..100).rev().fold(Node::default(), wrap)
     };
+
     NEW.replace(state, "a", &deep(1))?;
     assert!(update_as_old(state, &deep(2)) == deep(2));
     Ok(())
@@ -472,7 +470,7 @@ fn apply(state: &State, command: &[u8]) -> Result {
         ["oneof"] => clear_a_oneof_after_the_upgrade(state),
         ["ways"] => write_in_each_way(state),
         ["find"] => find_rows(state),
-        ["deepest"] => edit_the_deepest_message(state),
+        ["deep"] => edit_a_deep_message(state),
         ["store", place, field, levels] => Ok(store(state, place, &nested(field, levels.parse().unwrap()))),
         _ => write!(state, "{} {} ", state.new_id(), state.new_id()),
     }
@@ -534,8 +532,8 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_are_kept_at_the_greatest_depth() {
-        check("deepest");
+    fn an_update_of_the_deepest_row_stays_readable_and_complete() {
+        check("deep");
     }
 
     #[test]
