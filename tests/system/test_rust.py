@@ -93,11 +93,12 @@ class Rows(CargoCase):
 
         self.assertRegex(self.shell("cargo test"), r"ok\. 1\d passed")
 
-        script = "store replace list 101\nstore timer list 101\n"
+        script = "store replace list 101\nstore timer list 101\nforeign false\n"
         log = self.shell("lockstep machine run $CARGO_TARGET_DIR/debug/librows.so 2>&1 || true", input=script)
         cause = r"could not be read again as rows::new::Node: it has more than 100 levels .* \(rows.rs:\d+\)"
         self.assertRegex(log, f"the row indexed/deep {cause}")
         self.assertRegex(log, f"the message {cause}")
+        self.assertIn("the row node/a could not be read again as rows::Foreign: the flag is required", log)
 
 
 class Template(CargoCase):

@@ -3,7 +3,7 @@
 //!
 //! A check needs a `State`, so it runs as a command of this plugin. Two versions of a message share one table, which
 //! stands for a rollback.
-use lockstep_state::{key, Index, Message, Result, State, Table};
+use lockstep_state::{key, Index, Message, Refusal, Result, State, Table};
 use std::collections::BTreeMap;
 
 macro_rules! version {
@@ -430,6 +430,21 @@ fn nested(field: &str, levels: usize) -> Node {
     node
 }
 
+/// A message of another library, which may fail for any reason.
+struct Foreign(bool);
+
+impl Message for Foreign {
+    fn to_bytes(&self) -> Vec<u8> {
+        vec![0x08, self.0.into()]
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Result<Self> {
+        (bytes == [0x08, 1])
+            .then_some(Self(true))
+            .ok_or(Refusal::new(3, "the flag is required"))
+    }
+}
+
 /// The call must fail even if the error is ignored.
 #[allow(deprecated)]
 fn store(state: &State, place: &str, node: &Node) {
@@ -471,6 +486,7 @@ fn apply(state: &State, command: &[u8]) -> Result {
         ["ways"] => write_in_each_way(state),
         ["find"] => find_rows(state),
         ["deep"] => edit_a_deep_message(state),
+        ["foreign", flag] => Table::new("node", "").replace(state, "a", &Foreign(flag == "true")),
         ["store", place, field, levels] => Ok(store(state, place, &nested(field, levels.parse().unwrap()))),
         _ => write!(state, "{} {} ", state.new_id(), state.new_id()),
     }
@@ -552,6 +568,13 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_short_row_of_another_library_is_checked_too() {
+        let mut machine = TestMachine::start();
+        assert!(machine.propose("foreign true").is_ok());
+        assert_eq!(machine.propose("foreign false").unwrap_err().code(), 1002);
     }
 
     #[test]
