@@ -350,8 +350,12 @@ fn clear_a_oneof_after_the_upgrade(state: &State) -> Result {
     NEW.replace(state, "a", &with(Some(Choice::Added("first".into()))))?;
     update_as_old(state, &with(Some(Choice::Word("second".into()))));
 
+    // A third version has added the field 30, which must outlast both members.
+    let newest: &[u8] = &[0xf0, 0x01, 7];
+    state.put("node/a", [state.get("node/a").unwrap(), newest].concat());
+
     NEW.update(state, "a", &with(None))?;
-    assert_eq!(NEW.get(state, "a"), Some(with(None)));
+    assert_eq!(state.get("node/a").unwrap(), [newest, &with(None).to_bytes()].concat());
     Ok(())
 }
 
