@@ -144,6 +144,7 @@ pub struct lockstep_host {
     pub record_stack: Option<unsafe extern "C" fn(*mut c_void)>,
     pub run_traced: *const c_void,
     pub key_retention_ns: *const c_void,
+    pub is_substitute: *const c_void,
 }
 
 #[repr(C)]
