@@ -5,5 +5,5 @@ machine_headers = []
 foreach name : ['machine', 'entity', 'layout', 'state', 'service', 'table', 'wire', 'errors']
   machine_headers += files('lockstep' / name + '.h')
 endforeach
-machine_headers += files('lockstep/state.hpp', 'lockstep/table.hpp', 'lockstep/exception.hpp')
+machine_headers += files('lockstep/state.hpp', 'lockstep/table.hpp', 'lockstep/exception.hpp', 'lockstep/readable.hpp')
 install_headers(machine_headers, subdir: 'lockstep')

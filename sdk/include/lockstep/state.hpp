@@ -12,6 +12,9 @@
  * A value is a std::string_view, a std::string, or a protobuf message. This header neither includes nor links
  * protobuf. To use messages, include the NAME.pb.h that protoc has generated without the option LITE_RUNTIME.
  *
+ * A message that could not be read again is never stored; see serialize(). A reply or an event fails only for invalid
+ * UTF-8, because its other limits are those of the client.
+ *
  * Every function copies its arguments, so you can pass temporaries. A std::string_view from lockstep, whether an
  * argument of your handler or a result, is valid until the handler returns, even if you overwrite or delete its key.
  * Never keep a view or a State for a later call; `lockstep machine test` detects the use of such a view. A std::string
@@ -25,6 +28,7 @@
 #include <concepts>
 #include <initializer_list>
 #include <iterator>
+#include <memory>
 #include <optional>
 #include <span>
 #include <stdexcept>
@@ -33,6 +37,7 @@
 #include <type_traits>
 #include <utility>
 
+#include "lockstep/readable.hpp"
 #include "lockstep/service.h"
 
 namespace google::protobuf
@@ -41,8 +46,8 @@ class MessageLite;
 
 namespace io
 {
+class ArrayOutputStream;
 class CodedOutputStream;
-class StringOutputStream;
 } // namespace io
 } // namespace google::protobuf
 
@@ -76,21 +81,108 @@ std::optional<M> parse(std::string_view encoded)
     return message;
 }
 
-/* Serialize a message with its map fields in key order, which SerializeAsString() does not do. Equal messages then
- * have equal bytes on all replicas, as long as those have the same release of protobuf. */
-template <Message M, class Sink = google::protobuf::io::StringOutputStream,
-          class Encoder = google::protobuf::io::CodedOutputStream>
-std::string serialize(const M &message)
+namespace detail
 {
-    std::string encoded;
-    Sink sink(&encoded);
+
+/* Return the full name of a field that has the wrong wire type, or "". protobuf treats such a field as unknown, so the
+ * bytes of another message type often parse without an error. Truly unknown fields and enum values are fine: a later
+ * version may have written them. */
+template <Message M>
+std::string_view find_mistyped_field(const M &message)
+{
+    const auto &unknown = message.GetReflection()->GetUnknownFields(message);
+
+    for (int i = 0; i < unknown.field_count(); i++) {
+        const auto *field = message.GetDescriptor()->FindFieldByNumber(unknown.field(i).number());
+        if (field != nullptr && field->enum_type() == nullptr) return field->full_name();
+    }
+    return {};
+}
+
+/* Serialize a message with its map fields in key order, whether or not the result can be read. */
+template <Message M, class Sink = google::protobuf::io::ArrayOutputStream,
+          class Encoder = google::protobuf::io::CodedOutputStream>
+std::string encode(const M &message)
+{
+    const size_t size = message.ByteSizeLong();
+    if (size > INT_MAX || !message.IsInitialized())
+        throw Error(LOCKSTEP_FAULTED, std::string(message.GetTypeName()) + " lacks a required field, or is too large");
+
+    std::string encoded(size, '\0');
+    Sink sink(encoded.data(), static_cast<int>(size));
     Encoder encoder(&sink);
 
     encoder.SetSerializationDeterministic(true);
-    if (!message.IsInitialized() || !message.SerializePartialToCodedStream(&encoder))
-        throw Error(LOCKSTEP_FAULTED, std::string(message.GetTypeName()) + " lacks a required field, or is too large");
-
+    message.SerializeWithCachedSizes(&encoder);
     encoder.Trim();
+    return encoded;
+}
+
+template <Message M>
+[[noreturn]] void throw_unreadable(const M &message, std::string_view field, std::string_view cause)
+{
+    const std::string subject = field.empty() ? "it " : "the field " + std::string(field) + " ";
+    throw Error(LOCKSTEP_FAULTED,
+                "cannot encode a " + std::string(message.GetTypeName()) + ": " + subject + std::string(cause));
+}
+
+/* Let the parser decide a suspicion, and throw if it rejects the encoding. */
+template <Message M>
+void require_parsable(const M &message, const std::string &encoded, const Suspicion &suspicion)
+{
+    const std::unique_ptr<M> copy(static_cast<M *>(message.New()));
+    if (copy->ParseFromString(encoded)) return;
+
+    if (suspicion.cause == Suspicion::kInvalidText) throw_unreadable(message, suspicion.field, "has invalid UTF-8");
+    if (suspicion.cause == Suspicion::kTooDeep)
+        throw_unreadable(message, suspicion.field, "is nested more than 100 levels deep");
+    throw_unreadable(message, "", "has invalid UTF-8, or is nested more than 100 levels deep");
+}
+
+/* A message of the option LITE_RUNTIME has no descriptor. */
+template <class M>
+concept Reflective = requires(const M &message)
+{
+    message.GetDescriptor();
+};
+
+/* Serialize a reply or an event. */
+template <Message M>
+std::string serialize_for_client(const M &message)
+{
+    std::string encoded = encode(message);
+
+    if constexpr (Reflective<M>) {
+        if (count_ascii(encoded) == encoded.size()) return encoded;
+
+        const Suspicion suspicion = inspect(message.GetDescriptor(), encoded);
+        if (suspicion.cause == Suspicion::kInvalidText) require_parsable(message, encoded, suspicion);
+    }
+    return encoded;
+}
+
+} // namespace detail
+
+/* Serialize a message with its map fields in key order, which SerializeAsString() does not do. Equal messages then
+ * have equal bytes on all replicas, as long as those have the same release of protobuf.
+ *
+ * If the result could not be read again, this throws an Error with LOCKSTEP_FAULTED that names the field. That is the
+ * case if a string has invalid UTF-8, messages are nested more than 100 levels deep, a required field is missing, or
+ * the message was parsed from bytes in which one of its fields had another type. */
+template <Message M>
+std::string serialize(const M &message)
+{
+    std::string encoded = detail::encode(message);
+    detail::Suspicion suspicion = {detail::Suspicion::kUnchecked};
+
+    if constexpr (detail::Reflective<M>) {
+        const std::string_view mistyped = detail::find_mistyped_field(message);
+        if (!mistyped.empty()) detail::throw_unreadable(message, mistyped, "has a value of another type");
+
+        suspicion = detail::inspect(message.GetDescriptor(), encoded);
+    }
+
+    if (suspicion.cause != detail::Suspicion::kNone) detail::require_parsable(message, encoded, suspicion);
     return encoded;
 }
 
@@ -103,12 +195,19 @@ void pack(const M &message, Any *any)
     any->set_value(serialize(message));
 }
 
-/* An argument that takes any value. It refers to the caller's string, or holds the serialized message. */
+/* An argument that takes any value. It refers to the caller's string, or holds a temporary string or the serialized
+ * message. */
 class Value
 {
 public:
     template <std::convertible_to<std::string_view> Text>
     Value(const Text &text) : view_(text)
+    {
+    }
+
+    template <std::convertible_to<std::string_view> Text>
+    requires(!std::is_reference_v<Text> && !std::is_trivially_destructible_v<Text>) Value(Text &&text)
+        : encoded_(std::forward<Text>(text)), view_(encoded_)
     {
     }
 
@@ -129,27 +228,13 @@ private:
 namespace detail
 {
 
-/* protobuf treats a known field with the wrong wire type as unknown, so the bytes of another message type often parse
- * without an error. Truly unknown fields and enum values are fine: a later version may have written them. */
-template <Message M>
-bool has_mistyped_field(const M &message)
-{
-    const auto &unknown = message.GetReflection()->GetUnknownFields(message);
-
-    for (int i = 0; i < unknown.field_count(); i++) {
-        const auto *field = message.GetDescriptor()->FindFieldByNumber(unknown.field(i).number());
-        if (field != nullptr && field->enum_type() == nullptr) return true;
-    }
-    return false;
-}
-
 /* Convert bytes that the state machine itself has written. `what` and `key` name them in the error. */
 template <class T>
 T load(lockstep_bytes stored, const char *what, std::string_view key)
 {
     if constexpr (Message<T>) {
         std::optional<T> message = parse<T>(view(stored));
-        if (message && !has_mistyped_field(*message)) return std::move(*message);
+        if (message && find_mistyped_field(*message).empty()) return std::move(*message);
 
         std::string why = what;
         for (const char letter : key) why += letter >= ' ' && letter <= '~' ? letter : '?';
@@ -163,23 +248,46 @@ T load(lockstep_bytes stored, const char *what, std::string_view key)
 
 /* --- ranges --- */
 
+/* A member of a range: a std::string_view of its own copy, so a range may outlive the strings that it was made of. */
+class Bound : public std::string_view
+{
+public:
+    constexpr Bound() = default;
+    constexpr Bound(const char *text, size_t count) : std::string_view(text, count) { own(); }
+    constexpr Bound(const Bound &other) : std::string_view(other) { own(); }
+
+    template <class Text>
+    requires std::convertible_to<const Text &, std::string_view>
+    constexpr Bound(const Text &text) : std::string_view(text) { own(); }
+
+    constexpr Bound &operator=(Bound other) noexcept
+    {
+        std::string_view::operator=(other);
+        std::swap(copy_, other.copy_);
+        return *this;
+    }
+
+    constexpr ~Bound() { delete[] copy_; }
+
+private:
+    /* A constant cannot allocate, and can only refer to a string that lives as long as the program. */
+    constexpr void own()
+    {
+        if (std::is_constant_evaluated() || empty()) return;
+
+        copy_ = new char[size()];
+        std::string_view::operator=({copy_, copy(copy_, size())});
+    }
+
+    char *copy_ = nullptr;
+};
+
 /* The keys that begin with `prefix` and lie in from <= key < to. An empty member sets no limit. */
 struct Keys {
-    std::string_view prefix = {}, from = {}, to = {};
-    std::string_view after = {}; /* continue after this key, such as the last key of the previous page */
-    bool reverse = false;        /* go from the last key to the first */
+    Bound prefix = {}, from = {}, to = {};
+    Bound after = {};     /* continue after this key, such as the last key of the previous page */
+    bool reverse = false; /* go from the last key to the first */
 };
-
-namespace detail
-{
-
-/* A copy of Keys. Temporaries in the head of a `for` loop are destroyed before its body runs. */
-struct OwnedKeys {
-    std::string prefix, from, to, after;
-    bool reverse;
-};
-
-} // namespace detail
 
 /* The result of State::scan(), for a `for` loop or std::views. The loop may put and delete. In a query that lockstep
  * interrupts, the loop ends early; see lockstep_should_return(). An iterator may outlive its Scan. */
@@ -198,7 +306,7 @@ public:
         using value_type = Pair;
         using difference_type = std::ptrdiff_t;
 
-        Iterator(lockstep_state *state, const detail::OwnedKeys &keys) : state_(state), keys_(keys)
+        Iterator(lockstep_state *state, const Keys &keys) : state_(state), keys_(keys)
         {
             range_.key = bytes(keys_.after);
             ++*this;
@@ -212,7 +320,7 @@ public:
 
         Iterator &operator++()
         {
-            /* The strings move with the iterator, so their addresses cannot be kept. */
+            /* Each copy of the iterator has its own strings, so their addresses cannot be kept. */
             range_ = {bytes(keys_.prefix), bytes(keys_.from), bytes(keys_.to), keys_.reverse, range_.key, range_.value};
             has_pair_ = lockstep_next(state_, &range_);
             return *this;
@@ -223,23 +331,19 @@ public:
 
     private:
         lockstep_state *state_;
-        detail::OwnedKeys keys_;
+        Keys keys_;
         lockstep_range range_ = {};
         bool has_pair_ = false;
     };
 
-    Scan(lockstep_state *state, const Keys &keys)
-        : state_(state), keys_{std::string(keys.prefix), std::string(keys.from), std::string(keys.to),
-                               std::string(keys.after), keys.reverse}
-    {
-    }
+    Scan(lockstep_state *state, const Keys &keys) : state_(state), keys_(keys) {}
 
     Iterator begin() const { return {state_, keys_}; }
     std::default_sentinel_t end() const { return {}; }
 
 private:
     lockstep_state *state_;
-    detail::OwnedKeys keys_;
+    Keys keys_;
 };
 
 /* --- managed state machines --- */
@@ -254,6 +358,10 @@ public:
     /* The log time, in ns since 1970, and the name in the client's certificate. */
     uint64_t time_ns() const { return state_->command->time_ns; }
     std::string_view client() const { return state_->command->client; }
+
+    /* Return an id that no other call gets, and that is greater than all earlier ones; see lockstep_new_id(). Use it to
+     * name a row or a timer: std::to_string(state.new_id()). Not allowed in a query. */
+    uint64_t new_id() const { return lockstep_new_id(state_); }
 
     /* Look up a key. If T is a message and the value is not one, this throws an Error that names the key and the type.
      * The call is then rolled back, and rejected with LOCKSTEP_FAULTED. */
@@ -301,6 +409,12 @@ public:
     /* Append to the reply, and return 0: return state.reply(response); */
     int reply(const Value &value) const { return lockstep_reply(state_, value.bytes()); }
 
+    template <Message M>
+    int reply(const M &message) const
+    {
+        return reply(detail::serialize_for_client(message));
+    }
+
     /* Replace the reply by a reason, and return the code. In a method of a service, the code is a gRPC status. */
     int reject(int code, std::string_view why) const
     {
@@ -310,6 +424,12 @@ public:
 
     /* Emit an event for watchers and streams. */
     void emit(std::string_view name, const Value &data = "") const { lockstep_emit(state_, bytes(name), data.bytes()); }
+
+    template <Message M>
+    void emit(std::string_view name, const M &message) const
+    {
+        emit(name, detail::serialize_for_client(message));
+    }
 
     /* Set or replace a timer. on_timer() gets the name and the data at this log time or later. */
     void set_timer(std::string_view name, uint64_t due_ns, const Value &data = "") const
@@ -343,6 +463,12 @@ public:
     {
         reply(response);
         lockstep_send(state_);
+    }
+
+    template <Message M>
+    void send(const M &response) const
+    {
+        send(detail::serialize_for_client(response));
     }
 
     /* In a stream: ask for another step after an event whose name begins with the prefix. Returns 0. */
@@ -436,6 +562,19 @@ inline void reply(lockstep_replies *replies, const Value &response)
 inline void reply(lockstep_call *call, const Value &response)
 {
     call->write(call, response.bytes().at, response.bytes().count);
+}
+
+/* These do not check the message, because an exception would crash a plain state machine. */
+template <Message M>
+void reply(lockstep_replies *replies, const M &response)
+{
+    reply(replies, detail::encode(response));
+}
+
+template <Message M>
+void reply(lockstep_call *call, const M &response)
+{
+    reply(call, detail::encode(response));
 }
 
 /* Reject a command in apply(). lockstep does not roll back a plain state machine. */

@@ -91,6 +91,12 @@ struct Range {
     bool reverse = false; /* go from the last key to the first */
 };
 
+template <>
+struct Range<std::string_view> {
+    Bound prefix = {}, from = {}, to = {};
+    bool reverse = false;
+};
+
 using KeyRange = Range<Key>;             /* of an index */
 using IdRange = Range<std::string_view>; /* of a table's ids */
 
@@ -102,6 +108,10 @@ inline void require(bool has_succeeded)
 {
     if (!has_succeeded) throw Error(LOCKSTEP_GRPC_ABORTED, "a table operation has failed");
 }
+
+/* Whether a forwarded argument is a temporary of a class that is derived from Spec. */
+template <class Argument, class Spec>
+concept TemporaryOf = !std::is_reference_v<Argument> && std::derived_from<Argument, Spec>;
 
 inline void add_keys(lockstep_index_keys *keys, const Key &key)
 {
@@ -156,8 +166,9 @@ private:
 
 /* --- results --- */
 
-/* The result of Table::scan(), for a `for` loop or std::views. The loop may write. In a query that lockstep interrupts,
- * it ends early; see lockstep_should_return(). */
+/* The result of Table::scan(), for a `for` loop or std::views. The loop may write. It finds no row that the call has
+ * created since scan(), and no row again because the call has moved it. In a query that lockstep interrupts, it ends
+ * early; see lockstep_should_return(). */
 template <Message Row>
 class Rows
 {
@@ -222,6 +233,11 @@ public:
     {
     }
 
+    /* A table refers to its indexes, so declare each as a constant of its own. */
+    template <class... Indexes>
+    requires(detail::TemporaryOf<Indexes, lockstep_index_spec> ||
+             ...) explicit Table(const char *its_name, Indexes &&...temporary_indexes) = delete;
+
     /* Look up a row. A value that is not a valid Row is an error, as in State::get(). */
     std::optional<Row> get(State state, std::string_view id) const
     {
@@ -235,10 +251,11 @@ public:
         return lockstep_table_get(state, this, bytes(id), nullptr);
     }
 
-    /* Insert or replace a row, and update its indexes. */
+    /* Insert or replace a row, and update its indexes. A row that could not be read again fails the call; see
+     * serialize(). */
     void put(State state, std::string_view id, const Row &row) const
     {
-        detail::require(lockstep_table_put(state, this, bytes(id), bytes(serialize(row)), &row));
+        detail::require(lockstep_table_put(state, this, bytes(id), bytes(serialize_row(state, row)), &row));
     }
 
     /* Delete a row, and return whether it existed. */
@@ -247,9 +264,12 @@ public:
     /* Whether an index is built, and so can be read. */
     bool is_ready(State state, const Index<Row> &index) const { return lockstep_index_is_ready(state, this, &index); }
 
-    /* Return the first row whose key begins with these parts, such as the only one in a unique index. */
+    /* Return the first row whose key begins with these parts, such as the only one in a unique index. A key without
+     * parts finds nothing. */
     std::optional<Row> find(State state, const Index<Row> &index, const Key &key) const
     {
+        if (key == Key()) return std::nullopt;
+
         const auto first = scan(state, index, key).begin();
         if (first == std::default_sentinel) return std::nullopt;
         return (*first).row;
@@ -313,6 +333,16 @@ private:
         return opened;
     }
 
+    static std::string serialize_row(State state, const Row &row)
+    {
+        try {
+            return serialize(row);
+        } catch (const Error &error) {
+            (void)lockstep_fault(state, lockstep_text(error.what()));
+            throw;
+        }
+    }
+
     static uint64_t count_rows(State state, lockstep_scan opened) { return lockstep_scan_count(state, &opened); }
 
     static Page<Row> read_page(State state, lockstep_scan opened, size_t size)
@@ -331,7 +361,7 @@ private:
     {
         auto row = std::make_unique<Row>();
         const bool is_parsed = row->ParseFromArray(stored.at, static_cast<int>(stored.count));
-        return is_parsed && !detail::has_mistyped_field(*row) ? row.release() : nullptr;
+        return is_parsed && detail::find_mistyped_field(*row).empty() ? row.release() : nullptr;
     }
 
     static void release_row(const lockstep_table_spec *, void *row) { delete static_cast<Row *>(row); }
@@ -352,6 +382,11 @@ struct Schema : lockstep_schema {
         : lockstep_schema{sizeof(lockstep_schema), {&its_tables...}, {its_descriptors, count}}
     {
     }
+
+    /* A schema refers to its tables, so declare each as a constant of its own. */
+    template <class... Arguments>
+    requires(detail::TemporaryOf<Arguments, lockstep_table_spec> ||
+             ...) explicit Schema(Arguments &&...temporary_tables) = delete;
 };
 
 } // namespace lockstep
