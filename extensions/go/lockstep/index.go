@@ -15,8 +15,9 @@ import (
 // Index finds the rows of one table by keys that a function computes from each row. The keys must depend only on the
 // row, which the function must not change. Give the index a new name whenever its function changes.
 //
-// After an upgrade, lockstep builds a new index in the background. Until then, a call that reads the index is rejected
-// with FAILED_PRECONDITION; see [Index.IsReady].
+// After an upgrade, lockstep builds a new index in the background. Until then, a query that reads the index is rejected
+// with FAILED_PRECONDITION; see [Index.IsReady]. A command that reads it, or adds a key to a unique one, is rejected with
+// the code 1019, which tells the client to try again.
 type Index[Row proto.Message] struct {
 	index
 }
@@ -33,7 +34,7 @@ type index struct {
 }
 
 // NewIndex declares an index, for [NewTable]. The name has 1 to 31 of a-z A-Z 0-9 _ -. To leave a row out of the index,
-// return "" instead of a result of [NewKey].
+// return [NoKey]. The empty key has the same effect there.
 //
 //	var byTeam = lockstep.NewIndex("team", func(user *pb.User) lockstep.Key {
 //		return lockstep.NewKey(user.Team, user.Age)
@@ -61,23 +62,27 @@ func (i *Index[Row]) Unique() *Index[Row] {
 }
 
 // KeyRange selects the keys that begin with the parts of Prefix and lie in From <= key < To. An empty field sets no
-// limit. Rows with equal keys are ordered by id.
+// limit, and a range with [NoKey] selects nothing. Rows with equal keys are ordered by id.
 type KeyRange struct {
 	Prefix, From, To Key
 	Reverse          bool // go from the last key to the first
 }
 
 // Find returns the first row whose key begins with the parts of key, and whether there is one. If not, the row is a new
-// empty message.
+// empty message. [NoKey] and the empty key find nothing.
 func (i *Index[Row]) Find(reader Reader, key Key) (Row, bool) {
+	if key == "" {
+		key = NoKey
+	}
+
 	for _, row := range i.Scan(reader, KeyRange{Prefix: key}) {
 		return row, true
 	}
 	return i.table.newMessage().(Row), false
 }
 
-// Scan iterates over the ids and rows of a range of keys. The loop may write, and finds a row again if it moves that
-// row ahead.
+// Scan iterates over the ids and rows of a range of keys. The loop may write. It finds no row that the call has created
+// since the loop began, and no row again because the call has moved it.
 func (i *Index[Row]) Scan(reader Reader, keys KeyRange) iter.Seq2[string, Row] {
 	return scanRows[Row](i.selection(reader, keys))
 }
@@ -108,6 +113,10 @@ func (i *index) mustBeUsable(reader Reader) {
 
 func (i *index) selection(reader Reader, keys KeyRange) selection {
 	i.mustBeUsable(reader)
+
+	if keys.Prefix == NoKey || keys.From == NoKey || keys.To == NoKey {
+		keys = KeyRange{From: NewKey(0), To: NewKey(0)} // an empty interval
+	}
 	return selection{reader, i.table, i.spec, keys}
 }
 
@@ -140,7 +149,7 @@ func lockstep_go_release(handle C.uintptr_t) {
 //export lockstep_go_decode
 func lockstep_go_decode(table C.size_t, stored C.struct_lockstep_bytes) C.uintptr_t {
 	row := machine.Tables[table].untyped().newMessage()
-	if !parseStored(borrow(stored), row) {
+	if parseStored(borrow(stored), row) != nil {
 		return 0
 	}
 	return holdRow(row)

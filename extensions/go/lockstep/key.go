@@ -14,14 +14,22 @@ import (
 // string(key) also serves as a composite id of a row.
 type Key string
 
+// NoKey matches nothing. An index function returns it to leave a row out, and a lookup or a range that contains it finds
+// no row. So one function can make the keys for both.
+const NoKey Key = "\xff"
+
 // NewKey returns the key with these parts, which may be strings, byte slices, integers, enums, booleans and other keys.
-// Numbers are in numeric order, whatever their type. NewKey panics on any other type.
+// Numbers are in numeric order, whatever their type. If a part is [NoKey], so is the result. NewKey panics on any
+// other type.
 func NewKey(parts ...any) Key {
 	encoded := make([]byte, 0, 64)
 
 	for _, part := range parts {
 		switch value := reflect.ValueOf(part); {
 		case value.Kind() == reflect.String && value.Type() == reflect.TypeFor[Key]():
+			if Key(value.String()) == NoKey {
+				return NoKey
+			}
 			encoded = append(encoded, value.String()...)
 		case value.Kind() == reflect.String:
 			encoded = appendText(encoded, value.String())

@@ -17,35 +17,65 @@ import (
 )
 
 // Marshal encodes a message in the same way on every replica, which proto.Marshal does not if the message has a map.
-// It panics if the message is invalid, for example if a string is not UTF-8.
+//
+// It panics if the result could not be read again. That is the case if a string has invalid UTF-8, messages are nested
+// more than 10,000 levels deep, a required field is missing, or the message was decoded from bytes in which one of its
+// fields had another type.
 func Marshal(message proto.Message) []byte {
-	return appendMessage(nil, message)
+	return appendStored(nil, message)
+}
+
+// shallowBytes is a size below which an encoding cannot reach the decoder's limit, as each level takes two bytes.
+const shallowBytes = 2 * (protowire.DefaultRecursionLimit - 1)
+
+// appendStored encodes a message that the state machine will read again. The encoder checks strings and required
+// fields, but neither the depth nor the unknown fields.
+func appendStored(to []byte, message proto.Message) []byte {
+	start := len(to)
+	to = appendMessage(to, message)
+
+	encoded := to[start:]
+	if len(encoded) == 0 || len(encoded) < shallowBytes && len(message.ProtoReflect().GetUnknown()) == 0 {
+		return to
+	}
+
+	if err := parseStored(encoded, message.ProtoReflect().New().Interface()); err != nil {
+		panicOnEncoding(message, err)
+	}
+	return to
 }
 
 func appendMessage(to []byte, message proto.Message) []byte {
 	to, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(to, message)
 	if err != nil {
-		panic(fmt.Errorf("cannot encode a %s: %w", proto.MessageName(message), err))
+		panicOnEncoding(message, err)
 	}
 	return to
 }
 
-// parseStored decodes bytes that the state machine itself has written, and reports whether they are valid.
-func parseStored(data []byte, message proto.Message) bool {
-	if proto.Unmarshal(data, message) != nil {
-		return false
+// parseStored decodes bytes that the state machine itself has written.
+func parseStored(data []byte, message proto.Message) error {
+	if err := proto.Unmarshal(data, message); err != nil {
+		return err
 	}
 
 	// A field whose type has changed is kept as an unknown field, and would silently read as zero.
 	reflected := message.ProtoReflect()
 	for unknown := reflected.GetUnknown(); len(unknown) > 0; {
 		number, _, length := protowire.ConsumeField(unknown)
-		if length < 0 || reflected.Descriptor().Fields().ByNumber(number) != nil {
-			return false
+		if length < 0 {
+			return protowire.ParseError(length)
+		}
+		if field := reflected.Descriptor().Fields().ByNumber(number); field != nil {
+			return fmt.Errorf("the field %s has a value of another type", field.FullName())
 		}
 		unknown = unknown[length:]
 	}
-	return true
+	return nil
+}
+
+func panicOnEncoding(message proto.Message, cause error) {
+	panic(fmt.Errorf("cannot encode a %s: %w", proto.MessageName(message), cause))
 }
 
 func panicOnValue(key string, message proto.Message) {

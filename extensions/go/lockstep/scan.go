@@ -40,7 +40,7 @@ import (
 )
 
 func addKey(key Key) {
-	if key != "" {
+	if key != "" && key != NoKey {
 		C.go_add_key(string(key))
 	}
 }

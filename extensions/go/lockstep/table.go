@@ -92,7 +92,7 @@ func (t *table) mustBeUsable(reader Reader) {
 }
 
 func (t *table) parseRow(id string, stored C.struct_lockstep_bytes, row proto.Message) {
-	if !parseStored(borrow(stored), row) {
+	if parseStored(borrow(stored), row) != nil {
 		panicOnValue(t.name+"/"+id, row)
 	}
 }
@@ -116,13 +116,14 @@ func (t *Table[Row]) Has(reader Reader, id string) bool {
 }
 
 // Put inserts or replaces a row, and updates its indexes. If the id is empty, or the row would break a unique index,
-// Put does not return, and the call is rejected with INVALID_ARGUMENT or ALREADY_EXISTS.
+// Put does not return, and the call is rejected with INVALID_ARGUMENT or ALREADY_EXISTS. Like [Marshal], it panics if
+// the row could not be read again.
 func (t *Table[Row]) Put(tx *Tx, id string, row Row) {
 	t.mustBeUsable(tx)
 	if !row.ProtoReflect().IsValid() {
 		panic(fmt.Sprintf("lockstep: a row of the table %s is nil", t.name))
 	}
-	pair := lend(appendMessage(append(buffer, id...), row))
+	pair := lend(appendStored(append(buffer, id...), row))
 	abortUnless(bool(C.go_row_put(t.number, pair[:len(id)], pair[len(id):])))
 }
 
@@ -132,7 +133,8 @@ func (t *Table[Row]) Delete(tx *Tx, id string) bool {
 	return bool(C.go_row_delete(t.number, lend(append(buffer, id...))))
 }
 
-// Scan iterates over a range of ids and their rows. The loop may write.
+// Scan iterates over a range of ids and their rows. The loop may write, and finds no row that the call has created since
+// the loop began.
 //
 //	for id, order := range orders.Scan(view, lockstep.Range{}) {
 func (t *Table[Row]) Scan(reader Reader, ids Range) iter.Seq2[string, Row] {

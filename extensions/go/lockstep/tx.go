@@ -56,7 +56,7 @@ func (tx *Tx) Put(key string, value []byte) {
 // Store is Put for a message, which it encodes with [Marshal].
 func (tx *Tx) Store(key string, message proto.Message) {
 	tx.mustBeOpen()
-	pair := lend(appendMessage(append(buffer, key...), message))
+	pair := lend(appendStored(append(buffer, key...), message))
 	C.go_put(pair[:len(key)], pair[len(key):])
 }
 
@@ -95,7 +95,18 @@ func (tx *Tx) AddJob(queue string, request []byte) string {
 	return C.GoString(C.go_job(queue, lend(request)))
 }
 
-// Position returns the command's number in the log, which counts from 1 without gaps.
+// NewID returns an id that no other call gets, and that is greater than all earlier ones, also across upgrades and
+// rollbacks. Use it to name a row or a timer. It has 16 decimal digits, so ids are ordered as text too, and it is below
+// 2^53. Ids follow the log time, so they have gaps, and can be guessed.
+//
+//	invoices.Put(tx, fmt.Sprint(tx.NewID()), invoice)
+func (tx *Tx) NewID() uint64 {
+	tx.mustBeOpen()
+	return uint64(C.lockstep_new_id(C.go_current.state))
+}
+
+// Position returns the command's number in the log, which counts from 1 without gaps. Timers that fire together share
+// a position, so use [Tx.NewID] for names.
 func (tx *Tx) Position() uint64 {
 	return uint64(tx.command().position)
 }

@@ -107,7 +107,7 @@ func (v *View) Has(key string) bool {
 func (v *View) Load(key string, message proto.Message) bool {
 	v.mustBeOpen()
 	found := C.go_get(key)
-	if bool(found.exists) && !parseStored(borrow(found.value), message) {
+	if bool(found.exists) && parseStored(borrow(found.value), message) != nil {
 		panicOnValue(key, message)
 	}
 	return bool(found.exists)

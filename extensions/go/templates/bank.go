@@ -77,8 +77,8 @@ func withdraw(tx *lockstep.Tx, request *pb.WithdrawRequest) (*pb.AccountBalance,
 	account.Cents -= request.Cents
 	accounts.Put(tx, account.Name, account)
 
-	// tx.Now is the same on every replica, unlike time.Now.
-	timer := fmt.Sprintf("payout/%d", tx.Position())
+	// tx.NewID and tx.Now are the same on every replica, unlike a UUID and time.Now.
+	timer := fmt.Sprintf("payout/%d", tx.NewID())
 	tx.SetTimer(timer, tx.Now().Add(payoutDelay), lockstep.Marshal(request))
 	return account, nil
 }
