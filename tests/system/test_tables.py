@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tables and indexes on real nodes, and the C++ wrapper in the kit. test_tutorial.py follows their guide.
+"""Tables and indexes on real nodes, and the wrappers in the kit. test_tutorial.py follows their guide.
 
 LOCKSTEP_TABLE_ROWS   the size of the table in LargeTable (default: 300,000; at full length 1,000,000)
 """
@@ -14,10 +14,11 @@ from concurrent import futures
 
 import grpc
 
+import table_cases
 from harness import process, settings
 from harness.case import main, say
 from harness.cluster import until
-from test_languages import LanguageCase
+from test_languages import CRATE, LanguageCase
 from test_machine import MachineCase, build
 
 SOURCES = settings.SOURCE / "tests/system/tables"
@@ -113,7 +114,7 @@ class Wrapper(LanguageCase):
     def setUpClass(cls):
         super().setUpClass()
         shutil.copytree(SOURCES, cls.folder, dirs_exist_ok=True)
-        cls.shell("lockstep machine build wrapper.cpp notes.proto --flags='-O0 -Wall -Wextra -Wshadow'")
+        cls.shell("lockstep machine build wrapper.cpp *.proto --flags='-O0 -g0 -Wall -Wextra -Wshadow'")
 
     def test_keys_ranges_and_failures(self):
         self.converse(
@@ -126,7 +127,7 @@ class Wrapper(LanguageCase):
                 ("bounds", "-1,9,"),
                 ("tags", "10,10,-1,"),
                 ("lines", "-1,9,10,"),
-                ("page", "2"),
+                ("first-page", "2"),
                 ("count", "2"),
                 ("duplicate", "refused (code 6): another row has the same key in the unique index note.number"),
                 ("? .rows note/b", 'b {"kind":"URGENT","rank":-1,"tags":["y"]}'),
@@ -136,9 +137,39 @@ class Wrapper(LanguageCase):
         )
         self.assertIn("the index note.number fails for note/e", self.machine("run wrapper.so", "throw\n"))
 
+    def test_the_cases_of_all_languages_hold(self):
+        table_cases.check(self, self.folder / "wrapper.so", "c++")
+
+    def check(self, *script):
+        table_cases.check_script(self, self.folder / "wrapper.so", script)
+
+    def test_ranges_and_values_outlive_temporaries(self):
+        self.check(("temporaries", "2,3,3,same"))
+
+    def test_serialize_rejects_exactly_what_the_parser_rejects(self):
+        self.check(("texts", "equal"), ("depths", "equal"))
+
+    def test_invalid_text_fails_the_call_with_the_name_of_its_field(self):
+        fault = "1002: cannot encode a notes.v1.Note: the field notes.v1.Note.tags has invalid UTF-8"
+        self.check(*((f"cut {place}", fault) for place in ("any", "event", "caught")))
+
+    def test_a_reply_may_have_a_field_of_another_type(self):
+        self.check(("echo", " A"))
+
     def test_the_kit_finds_an_any_that_is_packed_without_lockstep(self):
         self.machine("test wrapper.so - --rounds 1 --seed 1", "fill\npack\nerase\ntags\n")
         self.assertEqual(self.failure("wrapper.so", "PackFrom\n")["probe"], "processes")
+
+
+class OtherLanguages(LanguageCase):
+    def test_the_cases_hold_in_c(self):
+        table_cases.check(self, build(SOURCES / "cases.c", self.folder / "cases.so"), "c")
+
+    def test_the_cases_hold_in_rust(self):
+        rustc = f"rustc --edition 2021 -L {settings.BUILD}/sdk"
+        self.shell(f"{rustc} --crate-type rlib --crate-name lockstep_state {CRATE}/lib.rs")
+        self.shell(f"{rustc} --crate-type cdylib --extern lockstep_state -L . -C strip=symbols {SOURCES}/cases.rs")
+        table_cases.check(self, self.folder / "libcases.so", "rust")
 
 
 class LargeTable(OrdersCase):

@@ -2,6 +2,10 @@
 // wrapper.cpp - the parts of lockstep/table.hpp that the guide does not run, for test_tables.py. Each command is a word.
 #include <lockstep/table.hpp>
 
+#include <ranges>
+
+#include "cases.hpp"
+#include "legacy.pb.h"
 #include "notes.pb.h"
 
 using lockstep::Index, lockstep::Key, lockstep::State, lockstep::Table;
@@ -29,7 +33,7 @@ constexpr unsigned char kDescriptors[] = {
 
 constexpr Table<Note> kNotes("note", kByRank, kByTag, kByNumber);
 constexpr Table<Note> kLines("line");
-constexpr lockstep::Schema kSchema(kDescriptors, kNotes, kLines);
+constexpr lockstep::Schema kSchema(kDescriptors, kNotes, kLines, cases::kItems);
 
 static Note NoteOf(int rank, std::initializer_list<const char *> tags, const char *number = "")
 {
@@ -95,6 +99,108 @@ static int PutAny(State state, bool is_deterministic)
     return 0;
 }
 
+// A range or a value outlives the strings that it is made of. Those are too long to lie within a std::string.
+static int UseTemporaries(State state)
+{
+    const std::string name(40, 'n');
+    for (const int number : {1, 2, 3}) kLines.put(state, Key(name, number), Note());
+
+    lockstep::IdRange ids{.prefix = Key(name)};
+    ids.from = Key(name, 2);
+    const lockstep::Keys keys{.prefix = "line/" + std::string(Key(name))};
+    const lockstep::Value value = name + "!";
+
+    const auto scan = state.scan(keys);
+    const lockstep::IdRange copy = std::exchange(ids, {});
+    const std::vector<std::string> reuse(8, std::string(42, '?'));
+
+    state.put("value", value);
+    return state.reply(std::to_string(kLines.count(state, copy)) + "," + std::to_string(state.count(keys)) + "," +
+                       std::to_string(std::ranges::distance(scan)) + "," +
+                       (state.get("value") == name + "!" ? "same" : "changed"));
+}
+
+// The members of a range serve as views, also in a constant.
+constexpr lockstep::Keys kLineKeys{.prefix = "line/", .from = {"line/s", 5}};
+static_assert(kLineKeys.prefix == "line/" && kLineKeys.from == kLineKeys.prefix && kLineKeys.to.empty());
+static_assert(kLineKeys.prefix.substr(1).starts_with("ine"));
+
+// Tables and schemas keep pointers to their arguments.
+static_assert(std::constructible_from<Table<Note>, const char *, const Index<Note> &>);
+static_assert(!std::constructible_from<Table<Note>, const char *, const Index<Note> &, Index<Note>>);
+static_assert(!std::constructible_from<lockstep::Schema, Table<Note>>);
+static_assert(!std::constructible_from<lockstep::Schema, decltype((kDescriptors)), Table<Note>>);
+
+template <class M> static bool IsAcceptedIfReadable(const M &message)
+{
+    const bool is_readable = M().ParseFromString(message.SerializeAsString());
+    try {
+        return !lockstep::serialize(message).empty() && is_readable;
+    } catch (const lockstep::Error &) {
+        return !is_readable;
+    }
+}
+
+// Try the bytes at which the rules of UTF-8 change, at and across the end of a word.
+static int CompareTextsWithParser(State state)
+{
+    const google::protobuf::LogSilencer silencer;
+
+    for (const char lead : std::string_view("\x7f\x80\xc1\xc2\xdf\xe0\xe1\xed\xef\xf0\xf1\xf4\xf5"))
+        for (const char second : std::string_view("\x7f\x80\x8f\x90\x9f\xa0\xbf\xc0"))
+            for (const char *tail : {"", "\x80", "\xbf\xbf", "!", "\x80!", "\x80\x80\x80"})
+                for (const char *head : {"", "1234567", "12345678"}) {
+                    Note note;
+                    note.set_number(std::string(head) + lead + second + tail);
+                    if (!IsAcceptedIfReadable(note)) return state.reply(note.number());
+                }
+    return state.reply("equal");
+}
+
+// Entries of maps, groups and extensions are levels too, and proto2 allows any bytes in a string.
+static int CompareDepthsWithParser(State state)
+{
+    const google::protobuf::LogSilencer silencer;
+    cases::Item item;
+    legacy::v1::Legacy boxed, extended;
+    cases::Item *in_item = &item;
+    legacy::v1::Legacy *in_boxed = &boxed, *in_extended = &extended;
+
+    for (int level = 1; level <= 110; level++) {
+        in_item = &(*in_item->mutable_children())[""];
+        in_boxed = in_boxed->mutable_box()->mutable_inner();
+        in_extended = in_extended->MutableExtension(legacy::v1::extra);
+        extended.set_text(level == 1 ? "\xfc" : "");
+
+        if (!IsAcceptedIfReadable(item) || !IsAcceptedIfReadable(boxed) || !IsAcceptedIfReadable(extended))
+            return state.reply(std::to_string(level));
+    }
+    return state.reply("equal");
+}
+
+// Each of these writes half a letter.
+static int WriteCutText(State state, std::string_view place)
+{
+    const Note note = NoteOf(0, {"M\xc3"});
+    google::protobuf::Any any;
+
+    if (place == "any") lockstep::pack(note, &any);
+    if (place == "event") state.emit("event", note);
+    if (place == "caught") {
+        try {
+            kLines.put(state, "cut", note);
+        } catch (const lockstep::Error &) {
+            return state.reply("caught");
+        }
+    }
+    return 0;
+}
+
+static int ReplyMistyped(State state)
+{
+    return state.reply(lockstep::parse<Note>("\x20\x41").value_or(Note()));
+}
+
 static int Apply(State state, std::string_view word)
 {
     const Key urgent(Note::URGENT);
@@ -109,11 +215,18 @@ static int Apply(State state, std::string_view word)
     if (word == "tags") return ReplyRanks(state, kNotes.scan(state, kByTag, {}));
     if (word == "lines") return ReplyRanks(state, kLines.scan(state, {.prefix = Key("a/b")}));
     if (word == "count") return state.reply(std::to_string(kNotes.count(state, kByTag, Key("y"))));
-    if (word == "page") return state.reply(std::to_string(kNotes.page(state, {}, "", 2).rows.size()));
+    if (word == "first-page") return state.reply(std::to_string(kNotes.page(state, {}, "", 2).rows.size()));
     if (word == "erase") return state.reply(kNotes.erase(state, "a") ? "erased" : "absent");
 
+    if (word == "temporaries") return UseTemporaries(state);
+    if (word == "texts") return CompareTextsWithParser(state);
+    if (word == "depths") return CompareDepthsWithParser(state);
+    if (word == "echo") return ReplyMistyped(state);
+    if (word.starts_with("cut ")) return WriteCutText(state, word.substr(4));
+
     if (word == "throw") kNotes.put(state, "e", NoteOf(0, {}, "seven"));
-    return state.reject(1, "unknown");
+    return cases::Apply(state, word);
 }
 
-LOCKSTEP_MANAGED("notes", "1", .apply = lockstep::handler<Apply>, .schema = &kSchema);
+LOCKSTEP_MANAGED("notes", "1", .apply = lockstep::handler<Apply>, .on_timer = lockstep::handler<cases::OnTimer>,
+                 .schema = &kSchema);

@@ -14,6 +14,7 @@ import urllib.request
 
 import grpc
 
+import table_cases
 from harness import go, guides, process, programs, settings
 from harness.api import CALL_SECONDS, pb
 from harness.case import Case, main
@@ -274,6 +275,29 @@ class Calls(Case):
         script = pathlib.Path(self.directory, "script.txt")
         script.write_text('store k{1..9} ada\nSave {"id":"u{1..9}","scores":{"a":1,"b":2,"c":3}}\n? team\n')
         programs.run(settings.PROGRAM, "machine", "test", built(), script)
+
+
+class Tables(Case):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        directory = shutil.copytree(EXTENSION / "tests/system/cases", built().parent.with_name("cases"))
+        shutil.copy(settings.SOURCE / "tests/system/tables/cases.proto", directory)
+        cls.plugin = go.build(directory, "cases.go", "cases.proto")
+
+    def test_the_cases_of_all_languages_hold(self):
+        table_cases.check(self, self.plugin, "go")
+
+    def test_no_key_matches_nothing_but_an_empty_bound_sets_no_limit(self):
+        script = [
+            ("put a 1 ada", "ok"),
+            ("put b 2 NoKey", "ok"),
+            ("put c 3 NoKey", "ok"),
+            ("find NoKey", "none"),
+            ("ranges NoKey", "0/0,0/0,0/0,0/0,"),
+            ("ranges -", "1/1,1/1,1/1,1/1,"),
+        ]
+        table_cases.check_script(self, self.plugin, script)
 
 
 class Loading(Case):
