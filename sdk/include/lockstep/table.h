@@ -10,7 +10,9 @@
  * The rules of state.h apply: arguments are copied, and results are valid until the call returns. If an operation
  * fails, lockstep rejects the call, whatever the call returns:
  *     ALREADY_EXISTS (6)       another row has the same key in a unique index
- *     FAILED_PRECONDITION (9)  the index is still being built. A timer or an answer is delivered again later instead
+ *     LOCKSTEP_NOT_YET         a command reads an index that is still being built, or adds a key to such a unique index.
+ *                              Clients retry it. A timer or an answer is delivered again later instead
+ *     FAILED_PRECONDITION (9)  a query reads such an index
  *     INVALID_ARGUMENT (3)     a page token is invalid, or an id is empty
  *     LOCKSTEP_BAD_SIZE        an id or an index key is too long
  *     LOCKSTEP_FAULTED         a row cannot be decoded, an index function fails, or the schema lacks the table */
@@ -130,7 +132,7 @@ struct lockstep_table_spec {
     /* The protobuf message of a row, such as "shop.v1.Order". The tools then show the rows as JSON. If this and
      * find_type are NULL, you can describe the table in `tables` of struct lockstep_managed. */
     const char *type LOCKSTEP_OPTIONAL;
-    /* Parse a row for the index functions and the dry run, or return NULL if it is invalid. If memory has run out,
+    /* Parse a row, or return NULL if it is invalid. An invalid row is not stored. If memory has run out,
      * return NULL with errno set to ENOMEM, as malloc() does. release() frees the result. Both may be NULL. */
     void *(*decode)(const struct lockstep_table_spec *table, struct lockstep_bytes row)LOCKSTEP_OPTIONAL;
     void (*release)(const struct lockstep_table_spec *table, void *decoded) LOCKSTEP_OPTIONAL;
@@ -188,7 +190,7 @@ static inline bool lockstep_table_get(struct lockstep_state *state, const struct
 }
 
 /* Insert or replace a row, and update its indexes. Returns false if the call has failed.
- * decoded  the row as decode() would return it, which saves that call; or NULL */
+ * decoded  the row as decode() would return it, which saves that call and its check; or NULL */
 static inline bool lockstep_table_put(struct lockstep_state *state, const struct lockstep_table_spec *table,
                                       struct lockstep_bytes id, struct lockstep_bytes row, const void *decoded)
 {
@@ -216,23 +218,25 @@ static inline bool lockstep_scan_open(struct lockstep_state *state, struct locks
     return state->calls->tables->open(state, scan);
 }
 
-/* Set scan->id and scan->row to the next row, or return false. As with lockstep_next(), the loop may write, and ends
- * early in an interrupted query. A row is found once for each of its keys in the range, and again if the loop moves it
- * ahead:
+/* Set scan->id and scan->row to the next row, or return false. The loop ends early in an interrupted query. A row is
+ * found once for each of its keys in the range.
+ * The loop may write, and sees each row as it is now. It finds no row that the call has created since the scan was
+ * opened, and no row again because the call has changed its keys:
  *     for (struct lockstep_scan all = {.table = &orders}; lockstep_scan_next(state, &all);) ... */
 static inline bool lockstep_scan_next(struct lockstep_state *state, struct lockstep_scan *scan)
 {
     return state->calls->tables->next(state, scan);
 }
 
-/* Return the number of rows that lockstep_scan_next() would still find, without visiting them. */
+/* Return the number of rows that lockstep_scan_next() would still find. This visits them only while the index
+ * is being repaired, or if the call has moved or created rows since the scan was opened. */
 static inline uint64_t lockstep_scan_count(struct lockstep_state *state, struct lockstep_scan *scan)
 {
     return state->calls->tables->count(state, scan);
 }
 
 /* Return the page token that continues after the last row that was found; empty if no row follows. It consists of hex
- * digits, and is followed by a zero byte that is not counted. It encodes that row's key and id, and is not secret. */
+ * digits, and is followed by a zero byte that is not counted. It is encrypted, and equal on all replicas. */
 static inline struct lockstep_bytes lockstep_scan_token(struct lockstep_state *state, struct lockstep_scan *scan)
 {
     return state->calls->tables->token(state, scan);
