@@ -61,7 +61,7 @@ test('a scan that skips new rows says so once, and a loop with list() finds them
   run(() => users.put({ id: 1 }));
 
   run(() => {
-    for (const { id } of users.scan()) for (const step of [1, 2]) users.put({ id: id + step });
+    for (const { id } of users.scan({ limit: 9 })) for (const step of [1, 2]) users.put({ id: id + step });
   });
   assert.equal(log.mock.callCount(), 1);
   assert.match(log.mock.calls[0]!.arguments[0], /^a scan of users /);
