@@ -60,7 +60,7 @@ bool divergence_changes_reply(struct member *m, const struct lockstep_command *c
 static bool divergence_step(struct world *world, const struct member *wrong, raft_member leader, uint64_t end_ns)
 {
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
-        if (m->id != leader && m->host.node != NULL && raft_is_leader(m->host.node->raft))
+        if (m->id != leader && world_serves(m) && raft_is_leader(m->host.node->raft))
             divergence_partition(world, wrong, false);
 
     return world_step(world, end_ns);
