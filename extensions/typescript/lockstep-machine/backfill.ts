@@ -12,7 +12,10 @@ import { native } from './host.js';
 import type { Host } from './host.js';
 import { decode } from './json.js';
 
-/** The beginning of a backfill's key and of its timer's name; ../runtime/engine.c has it too. */
+/**
+ * The beginning of a backfill's key and of its timer's name; ../runtime/engine.c has it too. The managed runtime lets a
+ * timer with such a name overtake a backlog of other timers.
+ */
 export const BACKFILL = '.backfill';
 
 /** @internal The pairs whose keys begin with this name, and come after the key `after`. */

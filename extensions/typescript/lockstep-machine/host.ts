@@ -110,6 +110,9 @@ export const FAULTED = 1002;
 /** lockstep's code with which the handler of a timer or a job asks to be called again later. */
 export const PENDING = 1009;
 
+/** lockstep's code for a command that needs an incomplete index, and can be sent again later. */
+export const NOT_YET = 1019;
+
 /** Ends a call, and undoes it. The client gets the code and the reason. */
 export class Refused extends Error {
   override name = 'Refused';

@@ -4,7 +4,7 @@
 import { BACKFILL } from './backfill.js';
 import { browse } from './browse.js';
 import { checkRows } from './check.js';
-import { MALFORMED, PENDING, Part, Refused, present } from './host.js';
+import { MALFORMED, NOT_YET, PENDING, Part, Refused, present } from './host.js';
 import type { Host } from './host.js';
 import { checked } from './index.js';
 import type { Context, Method, Queue, Schema, Table, Timer } from './index.js';
@@ -221,6 +221,7 @@ export function serve(exports: Record<string, any>, host: Host, fingerprints: Re
         // No client would retry these calls, so they wait for the index (BG6).
         const canWait = kind === 'timer' || kind === 'answer' || kind === 'failure';
         if (canWait && error instanceof IncompleteIndex) return [PENDING, error.message];
+        if (kind === 'command' && error instanceof IncompleteIndex) return [NOT_YET, error.message];
         if (error instanceof Refused) return [error.code, error.message];
         throw error;
       } finally {

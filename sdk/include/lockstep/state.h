@@ -9,9 +9,9 @@
  *
  * A call is one run of a function in struct lockstep_managed. A call reads its own writes. Its changes, timers, jobs
  * and events take effect together if it returns 0. If it returns a code of 1 to 999, they are undone, and the client
- * gets the code. The same holds for LOCKSTEP_MALFORMED and LOCKSTEP_FAULTED. Any other number is a fault (see "Faults"
- * in machine.h); a query with a fault is rejected with LOCKSTEP_FAULTED. A C++ exception that leaves a call is passed
- * to lockstep_fault(), unless memory has run out.
+ * gets the code. The same holds for LOCKSTEP_MALFORMED, LOCKSTEP_FAULTED and LOCKSTEP_NOT_YET. Any other number is a
+ * fault (see "Faults" in machine.h); a query with a fault is rejected with LOCKSTEP_FAULTED. A C++ exception that
+ * leaves a call is passed to lockstep_fault(), unless memory has run out.
  *
  * The functions of this header copy their arguments. The bytes that they return are read-only, have no alignment (read
  * numbers with memcpy), and stay valid until the call returns, even if their key is overwritten or deleted meanwhile.
@@ -356,7 +356,7 @@ static inline uint64_t lockstep_write_bytes_max(const struct lockstep_state *sta
 
 /* Set a timer: on_timer() receives this name and these bytes once, at this log time or later. A timer of the same name
  * is replaced. Timers fire in the order of their times, and then of their names. A time that has passed counts as the
- * next nanosecond.
+ * next nanosecond. Names that begin with ".backfill/" are reserved for lockstep's own libraries.
  * time_ns  since 1970, such as state->command->time_ns + 10000000000 */
 static inline void lockstep_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns,
                                       struct lockstep_bytes bytes)

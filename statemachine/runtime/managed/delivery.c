@@ -19,6 +19,11 @@
 
 enum { TICK_CHANGES_MAX = 4096 }; /* a tick begins no further work after this many changes */
 
+/* A timer with this prefix makes a step of a backfill in a language's own engine, and then sets itself again. Behind a
+ * backlog of timers that wait for its index, it would hardly ever fire. So it gets a turn after every few of them. */
+static constexpr char BACKFILL_TIMER_PREFIX[] = ".backfill/";
+static constexpr uint32_t WORK_PER_BACKFILL_STEP = 64;
+
 struct delivery {
     struct pb_kept_message message; /* of the kind "timer", "answer" or "failure" */
     struct slice client;
@@ -231,10 +236,42 @@ static void managed_tick_deliver(struct managed *managed, struct due_row row, bo
                               record);
 }
 
+/* Find the timer of a backfill that can make a step. One that was set in this tick is due in the next nanosecond. */
+static bool managed_tick_find_backfill(const struct managed *managed, struct due_row *ret)
+{
+    struct lockstep_map *map = managed->call.map;
+    uint8_t prefix[sizeof BACKFILL_TIMER_PREFIX] = {MANAGED_ROW_TIMER};
+    memcpy(prefix + 1, BACKFILL_TIMER_PREFIX, sizeof prefix - 1);
+
+    for (struct lockstep_range rest = {.prefix = {prefix, sizeof prefix}}; map->next(map, MANAGED_ROWS, &rest);) {
+        const struct slice name = slice_of_bytes((const char *)rest.key.at + 1, rest.key.count - 1);
+        struct system_row row;
+        if (name.size > LOCKSTEP_TIMER_NAME_BYTES_MAX || !managed_row_read(rest.value, &row)) continue;
+        if (row.due_ns > managed->time_ns + 1) continue;
+
+        *ret = (struct due_row){row.due_ns, MANAGED_ROW_TIMER, name};
+        return true;
+    }
+    return false;
+}
+
+/* A search for a crashing timer has named the earliest row as its suspect, so nothing may overtake that. */
+static struct due_row managed_tick_choose(struct managed *managed)
+{
+    struct due_row backfill;
+    if (managed->work_before_backfill > 0) {
+        managed->work_before_backfill--;
+    } else if (managed->counts.search.ticks_left == 0) {
+        managed->work_before_backfill = WORK_PER_BACKFILL_STEP;
+        if (managed_tick_find_backfill(managed, &backfill)) return backfill;
+    }
+    return managed_rows_earliest(managed);
+}
+
 static void managed_tick_do_work(struct background *b, bool is_blamed)
 {
     struct managed *managed = managed_of(b);
-    struct due_row row = managed_rows_earliest(managed);
+    struct due_row row = managed_tick_choose(managed);
     char key[MANAGED_ROW_KEY_BYTES_MAX];
     uint64_t number = 0;
 
@@ -250,6 +287,7 @@ static void managed_tick_do_work(struct background *b, bool is_blamed)
 
 void managed_tick(struct managed *managed, bool follows_skip)
 {
+    managed->work_before_backfill = 0;
     if (managed->rewinds.count > 0) managed_rewind_step(managed);
 
     const struct search before = managed->counts.search;

@@ -17,7 +17,7 @@ enum {
 static inline bool managed_is_result(int returned)
 {
     return (returned >= 0 && returned <= MANAGED_CODE_MAX) || returned == LOCKSTEP_MALFORMED ||
-           returned == LOCKSTEP_FAULTED || rejection_of(returned).has_code;
+           returned == LOCKSTEP_FAULTED || returned == LOCKSTEP_NOT_YET || rejection_of(returned).has_code;
 }
 
 extern const struct lockstep_runtime managed_runtime;

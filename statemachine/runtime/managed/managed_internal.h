@@ -75,7 +75,8 @@ struct managed {
 
     /* The current command. */
     const struct lockstep_command *command;
-    uint64_t tick_first_change; /* call.change_count when the tick began */
+    uint64_t tick_first_change;    /* call.change_count when the tick began */
+    uint32_t work_before_backfill; /* in this tick, until the timer of a backfill is next */
 
     bool has_deferred_events; /* there are rows of the type MANAGED_ROW_EVENTS */
     struct rewinds rewinds;   /* as in the row MANAGED_ROW_REWINDS */

@@ -98,11 +98,12 @@ static int script_apply(struct lockstep_state *state, struct lockstep_bytes comm
     return script_run(state, lockstep_string(state, command));
 }
 
-/* A timer with a capital letter runs tick_script. */
+/* A timer with a capital letter or a dot runs tick_script. */
 static int script_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
+    const char letter = *(const char *)name.at;
     lockstep_emit(state, name, bytes);
-    return isupper(*(const char *)name.at) ? script_run(state, tick_script) : 0;
+    return isupper(letter) || letter == '.' ? script_run(state, tick_script) : 0;
 }
 
 /* The answer is a script. */
@@ -274,6 +275,7 @@ TEST(a_call_reads_its_own_writes_and_its_events_come_in_order)
 TEST(a_call_may_refuse_a_wrong_request_or_report_an_exception_with_the_codes_of_lockstep)
 {
     says("put a 1, reject 1001 wrong", LOCKSTEP_MALFORMED, "wrong");
+    says("put a 1, reject 1019 later", LOCKSTEP_NOT_YET, "later");
     says("put a 1, reject 1002 thrown", LOCKSTEP_FAULTED, "thrown");
     ck_assert_int_eq(machine.outcome, LOCKSTEP_REJECT);
     says("list", 0, "");
@@ -527,6 +529,17 @@ TEST(a_tick_is_bounded_and_the_next_comes_at_once)
     tick_at(601, "");
     tick_at(602, "");
     ck_assert_uint_eq(event_count, 5000);
+}
+
+TEST(the_timer_of_a_backfill_gets_a_share_beside_a_backlog_but_never_fires_early)
+{
+    machine.time_ns = 100;
+    says("timers 130, timer .backfill/a 700, timer .backfill/b 550", 0, "");
+    event_count = 0;
+
+    tick_at(600, "timer .backfill/b 0");
+    ck_assert_ptr_eq(strstr(events, ".backfill/b= 0= "), events);
+    ck_assert_uint_eq(event_count, 130 + 3);
 }
 
 TEST(a_timer_that_returns_pending_is_undone_and_fires_again_later) /* BG6 */

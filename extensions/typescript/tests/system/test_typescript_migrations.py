@@ -128,7 +128,7 @@ class TypeScript(Project, MachineCase):
 
         # The index has not reached the last row, and must not accept its name again.
         duplicate = {"id": 0, "size": 0, "name": f"n{ROWS}"}
-        self.assertEqual(self.nodes.ready().write(json.dumps({"put": duplicate}).encode()).code, 1002)
+        self.assertEqual(self.nodes.ready().write(json.dumps({"put": duplicate}).encode()).code, 1019)
 
         self.put(id=2000, size=0)
         self.lockstep("dead-letters", "--again", "1")

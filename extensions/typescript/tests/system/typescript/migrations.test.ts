@@ -144,7 +144,7 @@ class Scenario {
     const mustWait = this.#isUnique && this.#model.get(row.id)?.b !== row.b && this.#list('b') === undefined;
 
     // A unique index rejects every duplicate, however far its backfill is.
-    if (mustWait) assert.throws(put, { code: 1002 });
+    if (mustWait) assert.throws(put, { code: 1019 });
     else if (hasTwin && this.#isUnique) assert.throws(put, /another row of rows has the same b/);
 
     if (hasTwin) {
@@ -272,11 +272,11 @@ test('a key for an incomplete unique index waits, even if the handler catches th
       return 'taken';
     }
   };
-  assert.throws(() => replica.run(signUp), { code: 1002 });
+  assert.throws(() => replica.run(signUp), { code: 1019 });
   assert.throws(() => replica.run(signUp, 'timer'), { code: 1009 });
 
   const read = () => rows.count({ orderBy: 'value' });
-  assert.throws(() => replica.run(read), { code: 1002 });
+  assert.throws(() => replica.run(read), { code: 1019 });
   assert.throws(() => replica.run(read, 'query'), { code: 1002 });
 
   replica.run(() => [rows.put({ id: 4 }), rows.put({ id: 1, value: 'a', kind: 2 }), rows.delete(2)]);
