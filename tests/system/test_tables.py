@@ -55,15 +55,16 @@ class Upgrades(OrdersCase):
         until(lambda: self.count(CUSTOMERS) == b"1", settings.timeout(60), "the index is rebuilt")
         self.assertEqual(self.count(5), b"5")
 
-    def test_a_duplicate_stops_the_build_until_a_row_is_fixed(self):
+    def test_an_old_duplicate_is_reported_while_its_index_is_in_service(self):
         self.start(NO_INDEX)
         self.lockstep("propose", "put 999999 5 7")
         shown = self.lockstep("machine", "upgrade", self.version(UNIQUE), code=6)
         self.assertIn("order_invoice has stopped", shown)
         self.assertNotIn("no way back", shown)
         self.assertTrue(self.nodes["n1"].overview().application.backfills[0].stopped)
-        self.assertIn("order.invoice is still being built", self.lockstep("query", "7", code=5))
-        self.assertIn("index order.invoice: order/000000007 and order/000999999 have", self.lockstep("dead-letters"))
+        self.assertEqual(self.count(7), b"2")
+        self.assertIn("unique index order.invoice", self.lockstep("propose", "put 999998 5 7", code=5))
+        self.assertIn("index order.invoice: order/000999999 and order/000000007 have", self.lockstep("dead-letters"))
 
         self.lockstep("propose", "put 999999 5 999999")
         self.lockstep("dead-letters", "--again", "all")

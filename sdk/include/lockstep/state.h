@@ -356,7 +356,8 @@ static inline uint64_t lockstep_write_bytes_max(const struct lockstep_state *sta
 
 /* Set a timer: on_timer() receives this name and these bytes once, at this log time or later. A timer of the same name
  * is replaced. Timers fire in the order of their times, and then of their names. A time that has passed counts as the
- * next nanosecond. Names that begin with ".backfill/" are reserved for lockstep's own libraries.
+ * next nanosecond. A due timer whose name begins with ".backfill/" gets a turn after every 64 others, so that a backlog
+ * cannot hold up a migration.
  * time_ns  since 1970, such as state->command->time_ns + 10000000000 */
 static inline void lockstep_timer_set(struct lockstep_state *state, struct lockstep_bytes name, uint64_t time_ns,
                                       struct lockstep_bytes bytes)

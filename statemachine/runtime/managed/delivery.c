@@ -19,7 +19,7 @@
 
 enum { TICK_CHANGES_MAX = 4096 }; /* a tick begins no further work after this many changes */
 
-/* A timer with this prefix makes a step of a backfill in a language's own engine, and then sets itself again. Behind a
+/* A timer with this prefix makes a step of a backfill, for example in TypeScript, and then sets itself again. Behind a
  * backlog of timers that wait for its index, it would hardly ever fire. So it gets a turn after every few of them. */
 static constexpr char BACKFILL_TIMER_PREFIX[] = ".backfill/";
 static constexpr uint32_t WORK_PER_BACKFILL_STEP = 64;
