@@ -172,9 +172,10 @@ struct lockstep_runtime {
      * or a negative error that rejects the upgrade. */
     int (*check_rows)(void *machine, struct runtime_check *check);
 
-    /* Since 0.7. If check_rows() is complete and yet rejects the upgrade, its only reason is that so many rows cannot be
-     * decoded. The node may then let the upgrade pass, if the active version cannot decode them either. */
-    uint64_t (*unreadable_rows)(void *machine);
+    /* Since 0.7. If check_rows() is complete and yet rejects the upgrade, its only reason is that some rows cannot be
+     * decoded. Returns a hash of their keys, which is not 0. The node lets the upgrade pass if the active version has
+     * the same result. */
+    uint64_t (*hash_unreadable_rows)(void *machine);
 };
 
 #define RUNTIME_NO_METHOD                                                                                              \

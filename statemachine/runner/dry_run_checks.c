@@ -10,10 +10,11 @@
 /* Whether the check has failed only for rows that cannot be decoded, and the node will decide what that means. */
 static bool runner_reports_unreadable_rows(struct runner *runner)
 {
-    if (!runner->setup.is_examined || !runner->check.is_complete || !LOCKSTEP_HAS(runner->runtime, unreadable_rows))
+    if (!runner->setup.is_examined || !runner->check.is_complete ||
+        !LOCKSTEP_HAS(runner->runtime, hash_unreadable_rows))
         return false;
 
-    board_set(&runner->board->unreadable_rows, runner->runtime->unreadable_rows(runner->machine));
+    board_set(&runner->board->unreadable_hash, runner->runtime->hash_unreadable_rows(runner->machine));
     return true;
 }
 

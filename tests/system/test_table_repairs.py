@@ -27,6 +27,7 @@ class Repairs(MachineCase):
 
         self.lockstep("propose", "c cy!")
         self.assertIn("2 rows cannot be read", self.lockstep("machine", "upgrade", stricter, code=5))
+        self.assertIn("user/b is not", self.lockstep("machine", "upgrade", self.version("other", "?"), code=5))
         shown = self.lockstep("machine", "upgrade", self.version("second", "!#"))
         self.assertIn("warning: user/c is not a valid row", shown)
         self.wait(lambda: "index user.name: user/c is not a valid row" in self.lockstep("dead-letters"))

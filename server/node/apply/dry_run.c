@@ -482,22 +482,22 @@ static bool dry_run_has_checked_rows(struct apply *apply)
     return true;
 }
 
-/* Rows that the candidate cannot read fail the dry run, unless the active version cannot read them either. The upgrade
+/* Rows that the candidate cannot read fail the dry run, unless the active version fails at the same rows. The upgrade
  * may then be their repair. Returns whether the dry run may pass now. */
 static bool dry_run_tolerates_unreadable_rows(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
-    const uint64_t count = t->candidate->channel.board->unreadable_rows;
-    if (count == 0) return true;
+    const uint64_t hash = t->candidate->channel.board->unreadable_hash;
+    if (hash == 0) return true;
 
     const struct child_plan plan = dry_run_rollback_plan(apply, true);
     if (t->control == NULL) t->control = node_child_open(apply, &plan);
 
     if (!child_has_ended(t->control)) {
         if (!child_runs(t->control) || dry_run_checks_rows(t->control)) return false;
-        if (t->control->channel.board->unreadable_rows >= count) return true;
+        if (t->control->channel.board->unreadable_hash == hash) return true;
     } else if (child_is_blamed(t->control)) {
-        /* A runtime of 0.6 does not count such rows, but fails at the first one. */
+        /* A runtime of 0.6 fails at the first such row, so the operator must compare. */
         DRY_RUN_NOTE(t->details.risks, "the new version cannot read every row: %s; the active version fails too: %s",
                      t->details.warning, t->control->why);
         t->details.warning[0] = 0;

@@ -253,7 +253,7 @@ void managed_events_release(struct managed *managed);
 
 /* Members of struct lockstep_runtime. */
 int managed_check_rows(void *machine, struct runtime_check *ret);
-uint64_t managed_unreadable_rows(void *machine);
+uint64_t managed_hash_unreadable_rows(void *machine);
 
 /* --- operator.c: the methods of workers and operators (MS8) --- */
 

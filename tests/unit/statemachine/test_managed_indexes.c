@@ -364,7 +364,6 @@ TEST(the_dry_run_counts_unreadable_rows_and_passes_once_convert_repairs_them)
 
     items_upgrade(OTHER_GROUP | CODE);
     ck_assert_str_eq(items_dry_run(), "item/0000 is not a valid row (2 rows cannot be read)");
-    ck_assert_uint_eq(managed_runtime.unreadable_rows(machine.machine), 2);
 
     ck_assert_int_eq(DELETE(LARGE), 0);
     conversion = repair_first_row;

@@ -4,6 +4,7 @@
  * Thread: the state machine thread. */
 #include <inttypes.h>
 #include <stdio.h>
+#include <xxhash.h>
 
 #include "base/text.h"
 #include "statemachine/runtime/managed/tables/internal.h"
@@ -38,9 +39,10 @@ static void check_load_table(const struct check_step *step, struct checked_table
 }
 
 /* The running version may be unable to read the row, too. Only the node can tell, so the dry run's pass continues. */
-static void check_count_unreadable(const struct check_step *step)
+static void check_count_unreadable(const struct check_step *step, struct lockstep_bytes key)
 {
     struct table_engine *engine = &step->managed->tables;
+    engine->unreadable_keys_hash += XXH3_64bits(key.at, key.count);
     step->pass->has_unreadable_row = true;
     if (engine->unreadable_rows++ == 0) memcpy(engine->first_unreadable, step->why, sizeof step->why);
 }
@@ -53,7 +55,7 @@ static bool check_row(struct check_step *step, const struct checked_table *check
 
     bool is_correct = row_is_valid(&row, step->why);
     if (!is_correct && step->is_dry_run) {
-        check_count_unreadable(step);
+        check_count_unreadable(step, row.key);
         return true;
     }
 

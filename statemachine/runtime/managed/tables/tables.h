@@ -63,7 +63,7 @@ struct table_engine {
     /* For the dry run. */
     char finding[WHY_BYTES]; /* what the steps during the upgrade have found; "" = nothing */
     struct table_pass pass;
-    uint64_t unreadable_rows;
+    uint64_t unreadable_rows, unreadable_keys_hash;
     char first_unreadable[WHY_BYTES];
 };
 
