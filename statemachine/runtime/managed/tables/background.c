@@ -75,8 +75,20 @@ static uint64_t index_due_ns(const struct managed *managed, const struct index_s
     return waits ? state->waits_since_ns + BACKGROUND_RETRY_NS : 0;
 }
 
-/* An index that can be read is in no hurry. */
-enum index_urgency { URGENCY_NONE, URGENCY_LOW, URGENCY_HIGH };
+/* A build that has passed a faulty row stays a backfill, so that `machine upgrade` waits for the dead letter. */
+static bool index_is_backfill(const struct index_state *state)
+{
+    return !index_is_readable(state) || (state->flaws & (INDEX_HAS_DUPLICATES | INDEX_HAS_GAPS)) != 0;
+}
+
+/* An operator may be waiting for any backfill, and calls wait only for an index that cannot be read. */
+enum index_urgency { URGENCY_NONE, URGENCY_LOW, URGENCY_MEDIUM, URGENCY_HIGH };
+
+static enum index_urgency index_urgency_of(const struct index_state *state)
+{
+    if (!index_is_readable(state)) return URGENCY_HIGH;
+    return index_is_backfill(state) ? URGENCY_MEDIUM : URGENCY_LOW;
+}
 
 /* Choose the index for the next step, and update the summary of the catalog. */
 static enum index_urgency indexes_choose(struct managed *managed, struct index *ret)
@@ -96,7 +108,7 @@ static enum index_urgency indexes_choose(struct managed *managed, struct index *
         engine->has_unfinished |= state.phase != INDEX_READY;
         engine->has_sweep |= state.phase == INDEX_SWEEPING;
 
-        const enum index_urgency urgency = index_is_readable(&state) ? URGENCY_LOW : URGENCY_HIGH;
+        const enum index_urgency urgency = index_urgency_of(&state);
         if (due_ns > managed->time_ns || urgency <= highest) continue;
 
         *ret = index;
@@ -187,7 +199,7 @@ void indexes_do_work(struct background *b, bool is_blamed)
 
 /* --- progress --- */
 
-/* A build counts rows, and the removal of an index counts entries. */
+/* A build counts rows. A sweep and the removal of an index count entries. */
 static struct application_backfill index_progress(const struct managed *managed, const struct index *index,
                                                   const struct index_record *record)
 {
@@ -201,10 +213,13 @@ static struct application_backfill index_progress(const struct managed *managed,
     }
 
     char buffer[TABLE_PREFIX_BYTES_MAX + 1];
-    struct lockstep_range rows = table_rows(index->table, buffer);
-    const uint64_t total = map->count(map, MANAGED_PAIRS, &rows);
-    if (record->state.phase != INDEX_SWEEPING) rows.key = record->cursor;
-    return (struct application_backfill){.done = total - map->count(map, MANAGED_PAIRS, &rows), .total = total};
+    const bool is_sweep = record->state.phase == INDEX_SWEEPING;
+    const enum managed_keyspace keyspace = is_sweep ? MANAGED_ROWS : MANAGED_PAIRS;
+    struct lockstep_range range = is_sweep ? index_entries(index) : table_rows(index->table, buffer);
+
+    const uint64_t total = map->count(map, keyspace, &range);
+    range.key = record->cursor;
+    return (struct application_backfill){.done = total - map->count(map, keyspace, &range), .total = total};
 }
 
 /* The node shows only a name of the form NAME_FORM. */
@@ -214,13 +229,11 @@ static void index_name_backfill(const struct index *index, char name[LOCKSTEP_WO
     for (char *mark = strpbrk(name, ".-"); mark != NULL; mark = strpbrk(mark, ".-")) *mark = '_';
 }
 
-/* A build that has passed a faulty row stays a backfill, so that `machine upgrade` waits for the dead letter. */
 void indexes_report(struct managed *managed, struct application *ret)
 {
     for (struct index index = {0}; ret->backfill_count < APPLICATION_BACKFILLS_MAX && catalog_next(managed, &index);) {
         const struct index_record record = catalog_load(managed, &index);
-        if (index_is_readable(&record.state) && (record.state.flaws & (INDEX_HAS_DUPLICATES | INDEX_HAS_GAPS)) == 0)
-            continue;
+        if (!index_is_backfill(&record.state)) continue;
 
         struct application_backfill *backfill = &ret->backfills[ret->backfill_count++];
         *backfill = index_progress(managed, &index, &record);
