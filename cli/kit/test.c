@@ -53,8 +53,8 @@ struct machine_test {
     uint64_t commands, refusals, ticks, queries, answers, dead_letters;
     uint64_t own_queries, own_answers; /* without the queries that lockstep answers for an operator */
     struct limits_counts limits;
-    char large_events[WHY_BYTES];            /* the warning about them; "" = none */
-    char hidden_row[CHANNEL_TEXT_BYTES_MAX]; /* as in struct child_process */
+    char large_events[WHY_BYTES];                         /* the warning about them; "" = none */
+    char advice[sizeof((struct guard_report){0}).advice]; /* as in struct child_process */
     struct buffer first_dead_letter;
     struct buffer dead_letter_examples, delayed_dead_letters; /* see dead_letter_examples_add() */
     uint64_t phases_seen[LOCKSTEP_TYPES_MAX];                 /* a bit for each phase */
@@ -265,8 +265,8 @@ static void test_probe(struct machine_test *test, struct recording *recording, u
     const size_t first = recording->runner.machine->info.type_count > 0 ? 1 : 0;
     for (size_t i = first; i < HISTORY_COUNT(recording->runner); i++) test_count(test, &HISTORY(recording->runner)[i]);
 
-    if (test->hidden_row[0] == 0 && recording->runner.machine == &test->machine)
-        memcpy(test->hidden_row, recording->runner.child.hidden_row, sizeof test->hidden_row);
+    if (test->advice[0] == 0 && recording->runner.machine == &test->machine)
+        memcpy(test->advice, recording->runner.child.advice, sizeof test->advice);
 
     struct failure *failure = &test->failure;
     for (unsigned i = 0; failure->probe == NULL && probes[i].name != NULL; i++)
@@ -514,8 +514,8 @@ static int test_report(const struct machine_test *test)
         else
             test_print_success(test);
 
-        /* This is no failure, because a loop that copies rows relies on it. It may explain one. */
-        if (test->hidden_row[0] != 0) printf("warning: %s\n", test->hidden_row);
+        /* This is no failure, because the author may have intended it. It may explain one. */
+        if (test->advice[0] != 0) printf("warning: %s\n", test->advice);
     }
 
     unsigned errors = test->skips_symbols ? 0 : lint_print(&test->machine, test->cli->values[FLAG_ALLOW], lint);

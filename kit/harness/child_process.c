@@ -265,19 +265,6 @@ static void child_process_take_state(struct child_process *child, struct mailbox
     }
 }
 
-#define HIDDEN_ROW_PREFIX "a scan of " /* see hidden_row */
-
-static void child_process_take_line(struct child_process *child, struct mailbox_record record)
-{
-    const char *text = (const char *)record.bytes;
-    const struct slice line = {text, strnlen(text, record.count)};
-    if (child->machine->shows_output && !child->hides_log) fprintf(stderr, "  log: %.*s\n", SLICE_WHOLE(line));
-
-    struct slice rest = line;
-    if (child->hidden_row[0] == 0 && slice_take(&rest, HIDDEN_ROW_PREFIX))
-        text_printable(child->hidden_row, sizeof child->hidden_row, line.data, line.size);
-}
-
 static void child_process_drain_mailboxes(struct child_process *child)
 {
     struct channel *c = &child->channel;
@@ -285,7 +272,9 @@ static void child_process_drain_mailboxes(struct child_process *child)
     struct mailbox_record record;
     struct runner_answer answer;
 
-    for (; mailbox_peek(&c->lines, &record); mailbox_pass(&c->lines)) child_process_take_line(child, record);
+    for (; mailbox_peek(&c->lines, &record); mailbox_pass(&c->lines))
+        if (child->machine->shows_output && !child->hides_log)
+            fprintf(stderr, "  log: %.*s\n", (int)record.count, (const char *)record.bytes);
 
     /* Take events before answers, because an answer collects its events. */
     for (; mailbox_peek(&c->events, &record); mailbox_pass(&c->events)) child_process_take_event(child, record);
@@ -384,6 +373,7 @@ static bool child_process_finish(struct child_process *child, enum child_request
     *broken = (struct broken_invariant){0};
     child->state.report.text[sizeof child->state.report.text - 1] = 0;
     child->state.report.puts_bytes = MIN(child->state.report.puts_bytes, sizeof child->state.report.puts);
+    if (child->advice[0] == 0) memcpy(child->advice, child->page->report.advice, sizeof child->advice - 1);
     child->page->report = (struct guard_report){0};
     child_process_take_exceptions(child);
 

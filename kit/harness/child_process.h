@@ -201,8 +201,7 @@ struct child_process {
     uint32_t rest_bytes;     /* still missing from a response that comes in parts */
     struct buffer cursor;    /* for its next part */
 
-    /* The runtime's first log line about a scan that has left out a new row of its own call; "" = none. */
-    char hidden_row[CHANNEL_TEXT_BYTES_MAX];
+    char advice[sizeof((struct guard_report){0}).advice]; /* the first of any report; "" = none */
 
     struct child_state state;
     struct slice answer;        /* valid until the next call */

@@ -274,6 +274,13 @@ static uint64_t guard_new_id(struct lockstep_state *state)
     return id;
 }
 
+static void guard_advise(struct lockstep_state *state, const char *text)
+{
+    struct guard_report *report = guard.report;
+    if (report->advice[0] == 0) text_printable(report->advice, sizeof report->advice, text, strlen(text));
+    state->host->log(state->host->context, text);
+}
+
 static bool guard_table_get(struct lockstep_state *state, const struct lockstep_table_spec *table,
                             struct lockstep_bytes id, struct lockstep_bytes *ret_row)
 {
@@ -342,6 +349,7 @@ static void guard_begin(struct lockstep_state *state, const char *function, bool
     guard.calls.job = guard_job;
     guard.calls.prefetch = guard_prefetch_keys;
     guard.calls.new_id = guard_new_id;
+    guard.calls.advise = guard_advise;
 
     if (LOCKSTEP_HAS(guard.real, tables)) {
         memcpy(&guard.table_calls, guard.real->tables, MIN(guard.real->tables->size, sizeof guard.table_calls));

@@ -16,6 +16,7 @@ struct guard_report {
     char function[64];          /* that was called last, such as "on_timer()" */
     enum guard_mistake mistake; /* the first, or the late use with which the process ends */
     char text[256];             /* describes the mistake */
+    char advice[256];           /* the first text of advise() in struct lockstep_state_calls; "" = none */
     uint32_t puts_bytes;
     char puts[512]; /* a line "KEY = VALUE" for each put; may be truncated */
 };

@@ -102,6 +102,7 @@ pub struct lockstep_state_calls {
     pub tables: *const lockstep_table_calls,
     pub prefetch: Option<unsafe extern "C" fn(*mut lockstep_state, *const lockstep_bytes, usize)>,
     pub new_id: unsafe extern "C" fn(*mut lockstep_state) -> u64,
+    pub advise: *const c_void,
 }
 
 #[repr(C)]

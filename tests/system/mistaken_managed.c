@@ -127,7 +127,7 @@ static int mistaken_apply(struct lockstep_state *state, struct lockstep_bytes co
     if (makes("new key") && strcmp(VERSION, "1") != 0) number_put(state, "mark2", static_mark);
     lockstep_timer_set(state, lockstep_text("due"), state->command->time_ns + 1000000000, lockstep_text("3"));
     if (makes("position") || makes("position collects") || makes("position as id")) invoice_schedule(state);
-    if (makes("hidden row")) state->host->log(state->host->context, "a scan of marks has left out a new row");
+    if (makes("hidden row")) state->calls->advise(state, "a scan of marks has left out a new row");
     (void)lockstep_job(state, "audits", lockstep_format(state, "%ld", static_mark));
     if (lockstep_get(state, lockstep_text("mark"), &mark)) kept_mark = mark.at;
     if (makes("kept command")) kept_mark = command.at;

@@ -56,7 +56,7 @@ export interface Native {
   /** In a call of the kind 'report': see lockstep_report_backfill(). */
   reportBackfill(name: string, done: number, total: number, isRunning: boolean): void;
   /** Log a line in the kit and in unit tests, but not in a cluster. */
-  logForAuthor(line: string): void;
+  advise(line: string): void;
 }
 
 const engine = (globalThis as any).lockstep;

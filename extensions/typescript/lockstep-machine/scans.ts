@@ -94,7 +94,7 @@ export class ScanFilter {
     const line =
       `a scan of ${this.#index} has skipped a row that its call created after the scan began. ` +
       'To use a table as a work list, call list() with a limit of 1 in a loop';
-    if (native) native.logForAuthor(line);
+    if (native) native.advise(line);
     else console.log(line);
   }
 }

@@ -309,15 +309,13 @@ static JSValue host_log(JSContext *js, JSValueConst self, int count, JSValueCons
 }
 
 /* The steps do not depend on whether the line is shown, so the kit predicts those of a cluster. */
-static JSValue host_log_for_author(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+static JSValue host_advise(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
 {
     const char *line = JS_ToCString(js, arguments[0]);
     (void)self, (void)count;
     if (line == nullptr) return JS_EXCEPTION;
 
-    const struct lockstep_host *host = engine_state != nullptr ? engine_state->host : nullptr;
-    if (host != nullptr && LOCKSTEP_HAS(host, shows_faults) && host->shows_faults(host->context) != 0)
-        host->log(host->context, line);
+    if (engine_state != nullptr) engine_state->calls->advise(engine_state, line);
     JS_FreeCString(js, line);
     return JS_UNDEFINED;
 }
@@ -395,7 +393,7 @@ JSValue host_new_object(JSContext *js)
         {"reportBackfill", host_report_backfill, 4},
         {"stop", host_stop, 1},
         {"log", host_log, 1},
-        {"logForAuthor", host_log_for_author, 1},
+        {"advise", host_advise, 1},
         {"random", host_random, 1},
         {"encode", host_encode, 1},
         {"decode", host_decode, 2},

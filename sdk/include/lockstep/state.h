@@ -154,6 +154,8 @@ struct lockstep_state_calls {
     const struct lockstep_table_calls *tables;
     void (*prefetch)(struct lockstep_state *state, const struct lockstep_bytes *keys, size_t count); /* may be NULL */
     uint64_t (*new_id)(struct lockstep_state *state);
+    /* For libraries: tell the author of something that may be a mistake. Only the kit shows the text. */
+    void (*advise)(struct lockstep_state *state, const char *text);
 };
 
 /* The first argument of every call; valid until the call returns. */

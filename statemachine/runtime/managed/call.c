@@ -451,6 +451,12 @@ static void managed_report_backfill(struct lockstep_state *state, const char *na
         backfill->is_stopped = BACKFILL_NEEDS_SPACE;
 }
 
+/* The kit replaces this function. */
+static void managed_ignore_advice(struct lockstep_state *state, const char *text)
+{
+    (void)state, (void)text;
+}
+
 static const struct lockstep_state_calls managed_calls = {
     .size = sizeof managed_calls,
     .get = managed_get,
@@ -472,6 +478,7 @@ static const struct lockstep_state_calls managed_calls = {
     .fault = managed_fault,
     .prefetch = managed_prefetch_keys,
     .new_id = managed_new_id,
+    .advise = managed_ignore_advice,
 };
 
 /* --- the beginning and the end of a call --- */

@@ -220,32 +220,24 @@ TEST(a_loop_moves_each_of_many_rows_once)
     ck_assert_uint_eq(loop.visits, LARGE);
 }
 
-static unsigned logged_lines;
+static unsigned advice_count;
 
-static void count_line(void *context, const char *line)
+static void count_advice(struct lockstep_state *state, const char *text)
 {
-    (void)context;
-    ck_assert_ptr_eq(strstr(line, "a scan of the table item skips a row"), line);
-    logged_lines++;
+    (void)state;
+    ck_assert_ptr_nonnull(strstr(text, "a scan of the table item skips a row"));
+    advice_count++;
 }
 
-static int is_the_kit(void *context)
-{
-    (void)context;
-    return 1;
-}
-
-TEST(only_the_kit_hears_of_a_hidden_row_that_was_created)
+TEST(the_kit_hears_once_of_a_hidden_row_that_was_created)
 {
     three_rows();
-    logged_lines = 0;
-    machine.host.log = count_line;
-    (void)found_by(by_rank, copy_row);
+    advice_count = 0;
+    ((struct managed *)machine.machine)->tables.calls.advise = count_advice;
 
-    machine.host.shows_faults = is_the_kit;
     (void)found_by(by_rank, raise_rank);
-    ck_assert_uint_eq(logged_lines, 0);
+    ck_assert_uint_eq(advice_count, 0);
 
-    (void)found_by(by_rank, copy_row);
-    ck_assert_uint_eq(logged_lines, 1);
+    (void)found_by((struct lockstep_scan){0}, copy_row);
+    ck_assert_uint_eq(advice_count, 1);
 }

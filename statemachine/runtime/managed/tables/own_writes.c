@@ -151,9 +151,7 @@ void own_writes_read(struct managed *managed, struct own_writes *writes, const s
 /* A loop that copies rows is right, and one that uses the scan as its work list is not. Only the author can tell. */
 static void own_writes_report(struct managed *managed, const struct row_change *change)
 {
-    const struct lockstep_host *host = managed->call.interface.host;
     if (managed->tables.has_reported_hidden_row) return;
-    if (!LOCKSTEP_HAS(host, shows_faults) || host->shows_faults(host->context) == 0) return;
 
     char line[WHY_BYTES];
     reason_format(
@@ -161,7 +159,7 @@ static void own_writes_report(struct managed *managed, const struct row_change *
         "a scan of the table %s skips a row that the same call has created. If the loop is a work list, begin "
         "a new scan for each item",
         change->table->name);
-    host->log(host->context, line);
+    managed->call.interface.calls->advise(&managed->call.interface, line);
     managed->tables.has_reported_hidden_row = true;
 }
 
