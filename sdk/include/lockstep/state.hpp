@@ -42,6 +42,7 @@
 
 namespace google::protobuf
 {
+class Message;
 class MessageLite;
 
 namespace io
@@ -141,10 +142,12 @@ void require_parsable(const M &message, const std::string &encoded, const Suspic
 
 /* A message of the option LITE_RUNTIME has no descriptor. */
 template <class M>
-concept Reflective = requires(const M &message)
-{
-    message.GetDescriptor();
-};
+concept Reflective = std::is_base_of_v<google::protobuf::Message, M>;
+
+/* Whether a forwarded argument is a temporary that owns its bytes. */
+template <class Text>
+concept OwningTemporary = std::convertible_to<Text, std::string_view> && !std::is_reference_v<Text> &&
+                          !std::is_trivially_destructible_v<Text>;
 
 /* Serialize a reply or an event. */
 template <Message M>
@@ -205,9 +208,8 @@ public:
     {
     }
 
-    template <std::convertible_to<std::string_view> Text>
-    requires(!std::is_reference_v<Text> && !std::is_trivially_destructible_v<Text>) Value(Text &&text)
-        : encoded_(std::forward<Text>(text)), view_(encoded_)
+    template <detail::OwningTemporary Text>
+    Value(Text &&text) : encoded_(std::forward<Text>(text)), view_(encoded_)
     {
     }
 
@@ -256,9 +258,11 @@ public:
     constexpr Bound(const char *text, size_t count) : std::string_view(text, count) { own(); }
     constexpr Bound(const Bound &other) : std::string_view(other) { own(); }
 
-    template <class Text>
-    requires std::convertible_to<const Text &, std::string_view>
-    constexpr Bound(const Text &text) : std::string_view(text) { own(); }
+    template <std::convertible_to<std::string_view> Text>
+    constexpr Bound(const Text &text) : std::string_view(text)
+    {
+        own();
+    }
 
     constexpr Bound &operator=(Bound other) noexcept
     {

@@ -109,9 +109,9 @@ inline void require(bool has_succeeded)
     if (!has_succeeded) throw Error(LOCKSTEP_GRPC_ABORTED, "a table operation has failed");
 }
 
-/* Whether a forwarded argument is a temporary of a class that is derived from Spec. */
-template <class Argument, class Spec>
-concept TemporaryOf = !std::is_reference_v<Argument> && std::derived_from<Argument, Spec>;
+/* An int if any of the forwarded arguments is a temporary of a class that is derived from Spec. */
+template <class Spec, class... Arguments>
+using IfAnyTemporary = std::enable_if_t<(std::is_base_of_v<Spec, Arguments> || ...), int>;
 
 inline void add_keys(lockstep_index_keys *keys, const Key &key)
 {
@@ -234,9 +234,8 @@ public:
     }
 
     /* A table refers to its indexes, so declare each as a constant of its own. */
-    template <class... Indexes>
-    requires(detail::TemporaryOf<Indexes, lockstep_index_spec> ||
-             ...) explicit Table(const char *its_name, Indexes &&...temporary_indexes) = delete;
+    template <class... Indexes, detail::IfAnyTemporary<lockstep_index_spec, Indexes...> = 0>
+    explicit Table(const char *its_name, Indexes &&...temporary_indexes) = delete;
 
     /* Look up a row. A value that is not a valid Row is an error, as in State::get(). */
     std::optional<Row> get(State state, std::string_view id) const
@@ -384,9 +383,8 @@ struct Schema : lockstep_schema {
     }
 
     /* A schema refers to its tables, so declare each as a constant of its own. */
-    template <class... Arguments>
-    requires(detail::TemporaryOf<Arguments, lockstep_table_spec> ||
-             ...) explicit Schema(Arguments &&...temporary_tables) = delete;
+    template <class... Arguments, detail::IfAnyTemporary<lockstep_table_spec, Arguments...> = 0>
+    explicit Schema(Arguments &&...temporary_tables) = delete;
 };
 
 } // namespace lockstep
