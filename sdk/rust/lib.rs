@@ -304,22 +304,42 @@ impl State {
     #[track_caller]
     pub fn update<M: Message>(&self, key: impl AsRef<[u8]>, message: &M) {
         let key = key.as_ref();
-        if let Ok(bytes) = self.encode(message, || format!("the value of {}", key.escape_ascii())) {
-            self.put(key, unknown_fields::keep::<M>(self.get(key), bytes));
+        let place = || format!("the value of {}", key.escape_ascii());
+        if let Ok(bytes) = self.encode_update(message, self.get(key), place) {
+            self.put(key, bytes);
         }
     }
 
     /// Encode a message that is about to be stored at `place`. Fail the call if it could not be read again.
     #[track_caller]
-    fn encode<M: Message>(&self, message: &M, place: impl FnOnce() -> String) -> Result<Vec<u8>> {
+    fn encode<M: Message>(&self, message: &M, place: impl Fn() -> String) -> Result<Vec<u8>> {
         let bytes = message.to_unchecked_bytes();
-        if let Err(cause) = M::check_readable(&bytes) {
-            let caller = std::panic::Location::caller();
-            let text = format!("{} {cause} ({}:{})", place(), caller.file(), caller.line());
-            unsafe { (self.calls().fault)(self.raw, lend(text.as_bytes())) };
-            return Err(Refusal::new(status::ABORTED, "the message could not be read again"));
+        match M::check_readable(&bytes) {
+            Ok(()) => Ok(bytes),
+            Err(cause) => Err(self.fail_write(&place(), &cause)),
         }
-        Ok(bytes)
+    }
+
+    /// Like `encode`, with the unknown fields of `stored`. Fail the call if it is not clear where they belong.
+    #[track_caller]
+    fn encode_update<M: Message>(
+        &self,
+        message: &M,
+        stored: Option<&[u8]>,
+        place: impl Fn() -> String,
+    ) -> Result<Vec<u8>> {
+        match unknown_fields::keep::<M>(stored, self.encode(message, &place)?) {
+            Ok(bytes) => Ok(bytes),
+            Err(cause) => Err(self.fail_write(&place(), &cause)),
+        }
+    }
+
+    #[track_caller]
+    fn fail_write(&self, place: &str, cause: &str) -> Refusal {
+        let caller = std::panic::Location::caller();
+        let text = format!("{place} {cause} ({}:{})", caller.file(), caller.line());
+        unsafe { (self.calls().fault)(self.raw, lend(text.as_bytes())) };
+        Refusal::new(status::ABORTED, "the message could not be stored")
     }
 
     /// Remove a key, and return whether it existed.

@@ -2,7 +2,7 @@
 //! Finds out how a message declares a field, by decoding small messages and encoding them again. prost has no
 //! reflection, and a table need not have descriptors.
 
-use crate::wire::{self, Record, Tag};
+use crate::wire::{self, Fields, Record, Tag};
 
 /// Decodes a message, and encodes it again, which drops its unknown fields. Fails for a malformed message.
 pub(crate) type Reencode = fn(&[u8]) -> Option<Vec<u8>>;
@@ -44,6 +44,28 @@ impl Probe<'_> {
     pub(crate) fn is_string(&self, tag: Tag) -> bool {
         let record = tag.record(b"a");
         tag.wire_type == wire::DELIMITED && self.reads_alike(&record.repeat(2), &record)
+    }
+
+    /// Whether a message of this type has a field that is not declared, at any depth.
+    pub(crate) fn has_unknown(&self, message: &[u8]) -> bool {
+        let is_or_has_unknown = |&Record { tag, payload, .. }: &Record| {
+            !self.declares(tag) || (self.is_message(tag) && Probe::Nested(self, tag).has_unknown(payload))
+        };
+        Fields::parse(message).map_or(false, |fields| fields.0.values().flatten().any(is_or_has_unknown))
+    }
+
+    /// The numbers of the fields that lead from the row to this message, such as "4.2".
+    pub(crate) fn path(&self) -> String {
+        match self {
+            Probe::Row(_) => String::new(),
+            Probe::Nested(Probe::Row(_), tag) => tag.number.to_string(),
+            Probe::Nested(outer, tag) => format!("{}.{}", outer.path(), tag.number),
+        }
+    }
+
+    /// A declared field either keeps a value that is not the default, or rejects it.
+    fn declares(&self, tag: Tag) -> bool {
+        self.read(&tag.sample()) != self.read(&[])
     }
 
     fn reads_alike(&self, first: &[u8], second: &[u8]) -> bool {

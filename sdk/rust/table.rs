@@ -109,20 +109,15 @@ impl<Row: Message> Table<Row> {
     ///
     /// The stored fields that `Row` does not declare are kept at any depth, so a rollback does not erase what a newer
     /// version has stored. They stay with their nested message until you set it to `None`, and with their map entry or
-    /// list element until you remove it. An element that you change is recognized by its first field and its first
-    /// string, if those are unchanged and no other element has the same. Otherwise it counts as a new element.
+    /// list element until you remove it.
     ///
-    /// Fails like [`replace`](Self::replace).
+    /// Fails like [`replace`](Self::replace). It also fails if a list has unknown fields, and the values do not show
+    /// which elements they now belong to. Then change, remove and add elements in separate calls.
     #[track_caller]
     pub fn update(&self, state: &State, id: impl AsRef<[u8]>, row: &Row) -> Result {
         let id = id.as_ref();
-        let bytes = self.encode(state, id, row)?;
-        self.write(
-            state,
-            id,
-            row,
-            &unknown_fields::keep::<Row>(self.stored(state, id), bytes),
-        )
+        let bytes = state.encode_update(row, self.stored(state, id), || self.name.describe_row(id))?;
+        self.write(state, id, row, &bytes)
     }
 
     /// Store a row, keep nothing of the old one, and maintain the indexes. Use this for a row that you have built anew,
@@ -244,7 +239,7 @@ impl Bound<ByKey> for &Key {}
 pub struct RowPage<Row> {
     /// The rows, in the order of the scan.
     pub rows: Vec<Row>,
-    /// Empty on the last page. The token is opaque, so it reveals no key or id to a client.
+    /// Empty on the last page. The token is encrypted, so it shows neither a row's id nor its index key.
     pub next_page_token: String,
 }
 

@@ -30,6 +30,16 @@ impl Tag {
         matches!(self.wire_type, DELIMITED | GROUP)
     }
 
+    /// A record with this tag, whose value is not the default of any type.
+    pub(crate) fn sample(self) -> Vec<u8> {
+        self.record(match self.wire_type {
+            FIXED64 => &[1; 8],
+            FIXED32 => &[1; 4],
+            GROUP => &[],
+            _ => &[1],
+        })
+    }
+
     /// Encode a record with this tag.
     pub(crate) fn record(self, payload: &[u8]) -> Vec<u8> {
         let mut record = Vec::with_capacity(payload.len() + 10);

@@ -93,12 +93,14 @@ class Rows(CargoCase):
 
         self.assertRegex(self.shell("cargo test"), r"ok\. 1\d passed")
 
-        script = "store replace list 101\nstore timer list 101\nforeign false\n"
+        script = "store replace list 101\nstore timer list 101\nforeign false\nshift\n"
         log = self.shell("lockstep machine run $CARGO_TARGET_DIR/debug/librows.so 2>&1 || true", input=script)
         cause = r"could not be read again as rows::new::Node: it has more than 100 levels .* \(rows.rs:\d+\)"
         self.assertRegex(log, f"the row indexed/deep {cause}")
         self.assertRegex(log, f"the message {cause}")
         self.assertIn("the row node/a could not be read again as rows::Foreign: the flag is required", log)
+        self.assertRegex(log, r"the row node/a has unknown fields in the list in field 4\.5 of rows::old::Node, ")
+        self.assertRegex(log, r"separate update\(\) calls, or .* replace\(\) \(rows.rs:\d+\)")
 
 
 class Template(CargoCase):

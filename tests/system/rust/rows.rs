@@ -127,6 +127,7 @@ impl Random {
     /// A message of the old version. An element of a list needs a name.
     fn fresh(&mut self) -> Node {
         Node {
+            id: self.below(1 << 32) as u32,
             count: self.below(3) as u32,
             ..named(&self.unique_word(), "")
         }
@@ -182,7 +183,7 @@ impl Random {
         node.count = self.below(3) as u32;
         node.numbers = (0..self.below(3)).map(|_| self.below(200) as u32).collect();
         if self.one_in(3) {
-            node.blob = named("another message in bytes", "").to_bytes();
+            node.blob = named(&self.unique_word(), "").to_bytes();
         }
 
         match (&mut node.child, self.one_in(6)) {
@@ -202,9 +203,24 @@ impl Random {
     }
 
     fn edit_list(&mut self, list: &mut Vec<Node>) {
+        // A removal with an insertion could be a change, so it may fail.
+        let length = list.len();
         list.retain(|_| !self.one_in(5));
-        list.iter_mut().for_each(|element| self.edit(element));
-        while self.one_in(4) {
+        let may_insert = list.len() == length;
+
+        for element in list.iter_mut() {
+            // In a mixture of edits, an element is recognized by its strings and bytes.
+            let before = element.clone();
+            self.edit(element);
+            element.blob = before.blob;
+            if [&before.choice, &element.choice]
+                .iter()
+                .any(|choice| matches!(choice, Some(Choice::Word(_))))
+            {
+                element.choice = before.choice;
+            }
+        }
+        while may_insert && self.one_in(4) {
             list.insert(self.below(list.len() + 1), self.fresh());
         }
         if self.one_in(3) {
@@ -247,38 +263,86 @@ fn edit_a_tree(state: &State, random: &mut Random) -> Result {
     Ok(())
 }
 
-fn edit_a_list_of_similar_elements(state: &State, random: &mut Random) -> Result {
-    let similar = |random: &mut Random, secret: &str| Node {
-        count: random.below(2) as u32,
-        ..named(["a", "b", "c"][random.below(3)], secret)
+/// What the old version knows of the elements.
+const SHAPES: [&str; 5] = ["sku+quantity", "text+author", "id+quantity", "kind+day", "seat"];
+
+/// The first five are the ordinary ones.
+const EDITS: [&str; 13] = [
+    "change",
+    "append",
+    "insert",
+    "remove",
+    "sort",
+    "change-all",
+    "rename",
+    "rename+sort",
+    "remove+append",
+    "queue",
+    "change+append",
+    "change+remove",
+    "change+sort",
+];
+
+/// A list before and after an edit. The secret is an element's true identity, and a new element has none.
+fn edited_list(shape: &str, edits: &str, random: &mut Random) -> (Node, Node) {
+    let mut serial = 0;
+    let mut element = |random: &mut Random| {
+        serial += 1 + random.below(2) as u32;
+        let quantity = 1 + random.below(4) as u32;
+        let (id, name, count, blob) = match shape {
+            "sku+quantity" => (quantity, random.unique_word(), 0, vec![]),
+            "text+author" => (0, format!("author {quantity}"), 0, random.unique_word().into()),
+            "id+quantity" => (100 + serial, String::new(), quantity, vec![]),
+            "kind+day" => (0, "visit".into(), serial, vec![]),
+            _ => (0, String::new(), serial, vec![]),
+        };
+        Node {
+            id,
+            name,
+            count,
+            blob,
+            ..Node::default()
+        }
     };
-    let mut node = Node::default();
-    node.list = (0..random.below(6))
-        .map(|at| similar(random, &at.to_string()))
-        .collect();
-    NEW.replace(state, "a", &node)?;
+    let change = |element: &mut Node| match shape {
+        "sku+quantity" => element.id += 1,
+        _ => element.count += 1,
+    };
 
-    let list = &mut node.list;
-    let edit = random.below(4);
-    match edit {
-        0 => list.retain(|_| random.one_in(2)),
-        1 => list
-            .iter_mut()
-            .for_each(|element| element.count += 2 * random.below(2) as u32),
-        2 => list.insert(random.below(list.len() + 1), similar(random, "")),
-        _ => random.shuffle(list),
+    let mut before = Node::default();
+    for identity in 0..1 + random.below(6) {
+        before.list.push(Node {
+            secret: identity.to_string(),
+            ..element(random)
+        });
     }
 
-    // A list in which equal elements have changed places is the same list to the old version.
-    for (actual, expected) in update_as_old(state, &node).list.iter().zip(&node.list) {
-        let has_changed_places = edit >= 2 && node.list.contains(actual);
-        assert_eq!(as_old(actual), as_old(expected));
-        assert!(
-            actual.secret.is_empty() || actual == expected || has_changed_places,
-            "{actual:?} in {node:?}"
-        );
+    let mut after = before.clone();
+    let list = &mut after.list;
+    for edit in edits.split('+') {
+        let at = random.below(list.len().max(1));
+        match edit {
+            "change" => change(&mut list[at]),
+            "change-all" => list.iter_mut().for_each(change),
+            "rename" => list[at].name = random.unique_word(),
+            "append" => list.push(element(random)),
+            "insert" => list.insert(at, element(random)),
+            "remove" => _ = list.remove(at),
+            "sort" => random.shuffle(list),
+            _ => {
+                list.remove(0);
+                list.push(element(random));
+            }
+        }
     }
-    Ok(())
+    (before, after)
+}
+
+/// Reply with the row after the old version has made the edit.
+fn edit_a_list(state: &State, (before, after): (Node, Node)) -> Result {
+    NEW.replace(state, "a", &before)?;
+    OLD.update(state, "a", &as_old(&after))?;
+    state.reply(state.get("node/a").unwrap())
 }
 
 // --- examples ---
@@ -299,25 +363,62 @@ fn list_of(text: &str) -> Node {
     }
 }
 
-fn edit_lists(state: &State) -> Result {
-    for (before, after) in [
-        ("0 a 1 x", "0 a 2 x"),                                     // changed
-        ("0 a 1 x", "0 b 1 -"),                                     // replaced
-        ("1 a 1 x", "2 a 1 -"),                                     // the first field differs
-        ("1 a 1 x", "1 b 1 -"),                                     // the first string differs
-        ("1 - 1 x", "1 a 1 x"),                                     // the first string was empty
-        ("0 a 1 x, 0 b 2 y", "0 a 2 x, 0 b 1 y"),                   // the counts are swapped
-        ("7 - 1 x, 8 - 1 y", "8 - 2 y, 7 - 3 x"),                   // ids are numbers
-        ("1 - 100 x, 2 - 200 y", "2 - 100 -, 3 - 200 -"),           // the first field is a quantity
-        ("0 a 1 x, 0 a 2 y", "0 a 2 y, 0 a 3 -"),                   // a history of one author
-        ("0 a 1 x", "0 a 1 x, 0 a 1 -"),                            // an equal element is appended
-        ("0 a 1 x, 0 a 1 y, 0 b 1 z", "0 a 1 x, 0 a 1 y"),          // equal elements stay
-        ("0 a 1 x, 0 a 1 y", "0 a 1 -"),                            // one of them is removed
-        ("0 a 1 x, 0 a 1 x", "0 a 1 x"),                            // either of them is removed
-        ("0 - 0 x, 0 - 0 y, 0 a 1 z", "0 a 1 z, 0 - 0 x, 0 - 0 y"), // nothing of them is known
-    ] {
-        NEW.replace(state, "a", &list_of(before))?;
-        assert_eq!(update_as_old(state, &list_of(after)), list_of(after), "{before}");
+/// A list before and after an edit, whose secrets the update must keep exactly so.
+const CLEAR_EDITS: [(&str, &str); 14] = [
+    ("0 a 1 x", "0 a 2 x"),                                     // changed
+    ("1 a 0 x", "2 a 0 x"),                                     // the first field is a quantity
+    ("1 - 1 x", "1 a 1 x"),                                     // the string was empty
+    ("0 a 1 x, 0 b 2 y", "0 a 2 x, 0 b 1 y"),                   // the counts are swapped
+    ("1 - 0 x, 5 - 0 y", "2 - 0 x, 6 - 0 y"),                   // all seats move to free ones
+    ("0 a 1 x, 0 b 2 y", "0 b 2 y, 0 c 3 -"),                   // a bounded queue
+    ("0 a 1 x, 0 b 2 y", "0 c 5 -, 0 b 4 y, 0 a 3 x"),          // changed, sorted and inserted
+    ("0 a 1 x", "0 a 1 x, 0 a 1 -"),                            // an equal element is appended
+    ("0 a 1 x, 0 a 1 y, 0 b 1 z", "0 a 1 x, 0 a 1 y"),          // equal elements stay
+    ("0 a 1 x, 0 a 1 y", "0 a 1 x, 0 a 2 y"),                   // one of them is changed
+    ("0 a 1 x, 0 a 1 x", "0 a 1 x"),                            // either of them is removed
+    ("0 - 0 x, 0 - 0 y, 0 a 1 z", "0 a 1 z, 0 - 0 x, 0 - 0 y"), // nothing of them is known
+    ("1 - 0 -, 2 - 0 -", "2 - 0 -, 3 - 0 -"),                   // nothing is at stake
+    ("0 a 1 -, 0 b 2 y", "0 c 1 -, 0 b 2 y"),                   // nothing is at stake in the element in doubt
+];
+
+/// Each of these fits two edits that would leave different secrets.
+const UNCLEAR_EDITS: [(&str, &str); 10] = [
+    ("1 - 0 x, 2 - 0 y, 3 - 0 z", "2 - 0 -, 3 - 0 -, 4 - 0 -"), // shifted, or a queue
+    ("0 a 1 x, 0 a 2 y, 0 a 9 z", "0 a 2 -, 0 a 3 -, 0 a 10 -"),
+    ("0 - 0 x, 5 - 0 y", "6 - 0 -, 0 - 0 -"), // a default is a value too
+    ("0 a 1 x", "0 b 1 -"),                   // renamed, or replaced
+    ("0 a 1 x", "0 b 2 -"),
+    ("7 - 1 x", "8 - 2 -"),
+    ("7 a 0 x, 8 b 0 y", "8 b 0 -, 7 c 0 -"), // renamed and sorted, or a queue
+    ("7 a 0 x, 8 b 0 y", "7 b 0 -, 8 a 0 -"), // the names are swapped, or the numbers
+    ("0 a 1 x, 0 a 1 y", "0 a 1 -"),          // either is removed
+    ("0 a 1 x, 0 b 1 y", "0 a 1 -, 0 a 1 -, 0 b 1 -"), // either is new
+];
+
+/// Another library may write a default, and order the fields differently. Neither is an unknown field.
+fn shift_seats_of_another_library(state: &State, nested_field: u8) -> Result {
+    let seat = |seat| [0x2a, 10, 0x18, 0, 0x22, 2, nested_field << 3, 0, 0x12, 0, 0x08, seat];
+    state.put("node/a", [seat(1), seat(2)].concat());
+    OLD.update(state, "a", &as_old(&list_of("2 - 0 -, 3 - 0 -")))
+}
+
+fn shift_nested_seats(state: &State) -> Result {
+    let (before, after) = UNCLEAR_EDITS[0];
+    edit_a_list(state, (parent(list_of(before)), parent(list_of(after))))
+}
+
+/// The call must fail, although `State::update` returns nothing.
+fn shift_seats_in_the_map(state: &State) -> Result {
+    let (before, after) = UNCLEAR_EDITS[0];
+    state.put("seats", list_of(before).to_bytes());
+    state.update("seats", &as_old(&list_of(after)));
+    Ok(())
+}
+
+fn shift_seats_in_steps(state: &State) -> Result {
+    NEW.replace(state, "a", &list_of("1 - 0 x, 2 - 0 y"))?;
+    for step in ["2 - 0 x, 2 - 0 y", "2 - 0 x, 3 - 0 y"] {
+        assert_eq!(update_as_old(state, &list_of(step)), list_of(step));
     }
     Ok(())
 }
@@ -359,6 +460,19 @@ fn clear_a_oneof_after_the_upgrade(state: &State) -> Result {
     Ok(())
 }
 
+/// Stores any bytes as a row, as a plugin of lockstep 0.6 could.
+struct Unchecked(Vec<u8>);
+
+impl Message for Unchecked {
+    fn to_bytes(&self) -> Vec<u8> {
+        self.0.clone()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Result<Self> {
+        Ok(Self(bytes.into()))
+    }
+}
+
 #[allow(deprecated)]
 fn write_in_each_way(state: &State) -> Result {
     let with = |name, secret, nested_secret| Node {
@@ -380,7 +494,8 @@ fn write_in_each_way(state: &State) -> Result {
         assert_eq!(NEW.get(state, "a"), Some(expected));
 
         // A row that cannot be read can be overwritten.
-        state.put("node/a", prost::Message::encode_to_vec(&nested("child", 101)));
+        let too_deep = Unchecked(prost::Message::encode_to_vec(&nested("child", 101)));
+        Table::new("node", "").replace(state, "a", &too_deep)?;
         write()?;
         assert_eq!(OLD.get(state, "a").as_ref(), Some(&edited));
     }
@@ -483,8 +598,16 @@ fn apply(state: &State, command: &[u8]) -> Result {
     let words: Vec<_> = std::str::from_utf8(command).unwrap().split(' ').collect();
     match words[..] {
         ["tree", seed] => edit_a_tree(state, &mut Random(seed.parse().unwrap())),
-        ["similar", seed] => edit_a_list_of_similar_elements(state, &mut Random(seed.parse().unwrap())),
-        ["lists"] => edit_lists(state),
+        ["edit", shape, edit, seed] => edit_a_list(state, edited_list(shape, edit, &mut Random(seed.parse().unwrap()))),
+        ["list", ..] => {
+            let text = words[1..].join(" ");
+            let (before, after) = text.split_once(" => ").unwrap();
+            edit_a_list(state, (list_of(before), list_of(after)))
+        }
+        ["shift"] => shift_nested_seats(state),
+        ["shift", "value"] => shift_seats_in_the_map(state),
+        ["shift", "steps"] => shift_seats_in_steps(state),
+        ["shift", field] => shift_seats_of_another_library(state, field.parse().unwrap()),
         ["encodings"] => edit_other_encodings(state),
         ["oneof"] => clear_a_oneof_after_the_upgrade(state),
         ["ways"] => write_in_each_way(state),
@@ -508,27 +631,93 @@ mod tests {
     }
 
     /// SEEDS in the environment lengthens the test.
-    fn check_seeds(property: &str, count: u64) {
-        let mut machine = TestMachine::start();
-        for seed in 0..std::env::var("SEEDS").map_or(count, |text| text.parse().unwrap()) {
-            let result = machine.propose(format!("{property} {seed}"));
-            assert!(result.is_ok(), "the seed {seed} fails: {result:?}");
-        }
+    fn seeds(count: u64) -> std::ops::Range<u64> {
+        0..std::env::var("SEEDS").map_or(count, |text| text.parse().unwrap())
     }
 
     #[test]
     fn unknown_fields_stay_with_their_message_through_any_edits() {
-        check_seeds("tree", 100);
+        let mut machine = TestMachine::start();
+        for seed in seeds(100) {
+            let result = machine.propose(format!("tree {seed}"));
+            assert!(result.is_ok(), "the seed {seed} fails: {result:?}");
+        }
+    }
+
+    /// Whether a single ordinary edit gives the same values as this mixture, so that no rule could notice the mixture.
+    fn has_a_simpler_explanation(edit: &str, before: &Node, after: &Node) -> bool {
+        let (old, new) = (as_old(before).list, as_old(after).list);
+        let count = |list: &[old::Node], element| list.iter().filter(|&other| other == element).count();
+        let is_subset = new.iter().all(|element| count(&new, element) <= count(&old, element));
+
+        let differences = |(old, new): (&old::Node, &old::Node)| {
+            let fields = [
+                old.id != new.id,
+                old.name != new.name,
+                old.count != new.count,
+                old.blob != new.blob,
+            ];
+            fields.into_iter().filter(|&differs| differs).count()
+        };
+        let is_one_change = old.len() == new.len() && old.iter().zip(&new).map(differences).sum::<usize>() == 1;
+
+        (edit.contains('+') || edit == "queue") && (is_subset || is_one_change)
+    }
+
+    /// `cargo test -- --nocapture` shows how often each edit fails.
+    #[test]
+    fn an_edit_of_a_list_fails_or_leaves_each_element_its_own_unknown_fields() {
+        let mut machine = TestMachine::start();
+        for (shape, edit) in SHAPES.into_iter().flat_map(|shape| EDITS.map(|edit| (shape, edit))) {
+            let (mut failed, mut disguised) = (0, 0);
+            for seed in seeds(20) {
+                let command = format!("edit {shape} {edit} {seed}");
+                let (before, after) = edited_list(shape, edit, &mut Random(seed));
+
+                match machine.propose(&command).map(|row| Node::from_bytes(&row).unwrap()) {
+                    Ok(row) if row == after => {}
+                    Ok(row) => {
+                        let is_disguised = has_a_simpler_explanation(edit, &before, &after);
+                        assert!(is_disguised, "{command}: {before:?} became {row:?}");
+                        disguised += 1;
+                    }
+                    Err(refusal) => {
+                        let is_named = shape == "sku+quantity" && edit.starts_with("change");
+                        let may_fail = !EDITS[..5].contains(&edit) && !is_named;
+                        assert!(may_fail && refusal.code() == 1002, "{command}: {refusal:?}");
+                        failed += 1;
+                    }
+                }
+            }
+            println!("{shape} {edit}: {failed} failed, {disguised} taken for a simpler edit");
+        }
     }
 
     #[test]
-    fn unknown_fields_never_move_to_a_similar_element() {
-        check_seeds("similar", 500);
+    fn a_clear_edit_of_a_list_succeeds() {
+        let mut machine = TestMachine::start();
+        for (before, after) in CLEAR_EDITS {
+            let row = machine.propose(format!("list {before} => {after}")).expect(before);
+            assert_eq!(Node::from_bytes(&row).unwrap(), list_of(after), "{before}");
+        }
     }
 
     #[test]
-    fn an_element_is_recognized_unless_it_is_in_doubt() {
-        check("lists");
+    fn an_unclear_edit_fails_only_if_unknown_fields_are_at_stake_and_can_be_made_in_steps() {
+        let mut machine = TestMachine::start();
+        let mut code = |command: &str| machine.propose(command).err().map(|refusal| refusal.code());
+        for (before, after) in UNCLEAR_EDITS {
+            assert_eq!(
+                code(&format!("list {before} => {after}")),
+                Some(1002),
+                "{before} => {after}"
+            );
+        }
+
+        assert_eq!(code("shift value"), Some(1002));
+        assert_eq!(code("shift 14"), Some(1002)); // no version declares the field 14
+        assert_eq!(code("shift 3"), None);
+        assert_eq!(code("shift steps"), None);
     }
 
     #[test]
