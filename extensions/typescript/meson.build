@@ -13,6 +13,7 @@ foreach name : [
   'index.ts',
   'json.ts',
   'keys.ts',
+  'pages.ts',
   'plugin.ts',
   'register.mjs',
   'scans.ts',

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // The interface to the managed state, with strings in place of bytes. host.c implements it in a node, and testing.ts
 // in a unit test.
-import type { ChangeLog } from './scans.js';
+import type { PageEnds } from './pages.js';
+import type { Change } from './scans.js';
 
 /** A project has its own copy of this package, and is built with any later lockstep. So this interface only grows. */
 export interface Host {
@@ -67,8 +68,9 @@ interface Call {
   isReadOnly: boolean;
   /** Set during a blocking migration. */
   isMigrating: boolean;
-  /** By name, the indexes that have open scans. */
-  scans: Map<string, ChangeLog> | undefined;
+  /** By name, the last change of each index that the call has scanned. */
+  scans: Map<string, Change> | undefined;
+  pageEnds: PageEnds | undefined;
   /** The rejection of a put() that must wait for a unique index. It ends the call even if the handler catches it. */
   postponement: Refused | undefined;
 }
@@ -79,6 +81,7 @@ export const present: Call = {
   isReadOnly: true,
   isMigrating: false,
   scans: undefined,
+  pageEnds: undefined,
   postponement: undefined,
 };
 

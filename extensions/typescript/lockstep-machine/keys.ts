@@ -39,6 +39,15 @@ const escape = (unit: string) =>
 /** The part of a key for this value. `field` is for an error. */
 export const keyOf = (value: unknown, field?: string): string => native?.keyOf(value) ?? keyInScript(value, field);
 
+/** The bounds of the key parts of all values that have the type of this one. */
+export function boundsOfType(value: Exclude<Ordered, null | undefined>): [from: string, to: string] {
+  if (typeof value === 'string') return [" '", ' ('];
+  if (typeof value === 'number') return [' n', ' o'];
+  if (typeof value === 'bigint') return [' B', ' c'];
+  if (typeof value === 'boolean') return [' false', ' true!'];
+  return value instanceof Date ? [' d', ' e'] : [' x', ' y'];
+}
+
 function keyInScript(value: unknown, field = 'id'): string {
   if (typeof value === 'string') return ` '${ESCAPED.test(value) ? value.replace(ALL_ESCAPED, escape) : value}`;
   if (typeof value === 'number') return ` n${ofNumber(value)}`;

@@ -228,6 +228,7 @@ export function serve(exports: Record<string, any>, host: Host, fingerprints: Re
         present.host = undefined;
         present.isMigrating = false;
         present.scans = undefined;
+        present.pageEnds = undefined;
         present.postponement = undefined;
       }
     },

@@ -9,10 +9,11 @@ import { FAULTED, Part, Refused, native, present, refuse } from './host.js';
 import type { Host } from './host.js';
 import type { Schema } from './index.js';
 import { DEPTH_MAX, decode, encode, revive } from './json.js';
-import { keyOf } from './keys.js';
+import { boundsOfType, keyOf } from './keys.js';
 import type { Ordered } from './keys.js';
-import { ScanFilter, recordChange } from './scans.js';
-import type { Bounds } from './scans.js';
+import { continuePage, endPage } from './pages.js';
+import { admit, beginScan, catchUp, recordChange } from './scans.js';
+import type { Bounds, Checkpoint } from './scans.js';
 import { findMismatch } from './schema.js';
 
 export type Id = string | number | bigint;
@@ -22,10 +23,10 @@ export type Field<Row> = { [Name in keyof Row]-?: Row[Name] extends Ordered ? Na
 
 /** Rows in the order of an index. The index must begin with the fields of `where`, and continue with `orderBy`. */
 export interface Range<Row, Order extends keyof Row> {
-  /** Fields that must have exactly these values. */
-  where?: Partial<Pick<Row, Field<Row>>> | undefined;
+  /** The exact values of fields. `null` also finds rows that lack the field. `undefined` is an error. */
+  where?: { [Name in Field<Row>]?: Row[Name] | (undefined extends Row[Name] ? null : never) } | undefined;
   orderBy?: Order | undefined;
-  /** from <= row[orderBy] < to */
+  /** from <= row[orderBy] < to. A row that lacks the field matches neither bound. */
   from?: Row[Order] | undefined;
   to?: Row[Order] | undefined;
   reverse?: boolean | undefined;
@@ -66,6 +67,12 @@ const indexOf = (fields: string[], isUnique: boolean): Index => ({
 const BY_ID = { ...indexOf([], false), suffix: '' };
 
 type Fields = Record<string, unknown>;
+
+/** How to read a range. `checkpoint` is set if the range continues an earlier page of this call. */
+interface Plan extends Bounds {
+  sortedBy: string[];
+  checkpoint: Checkpoint | undefined;
+}
 
 /** @internal Rejects a call that reads an index, or adds a key to a unique one, before the end of its backfill. */
 export class IncompleteIndex extends Refused {
@@ -115,6 +122,20 @@ function valuesOf(row: object, fields: string[], count = fields.length): string 
   let key = '';
   for (let at = 0; at < count; at++) key += keyOf((row as Fields)[fields[at]!], fields[at]);
   return key;
+}
+
+// The keys for `from` and `to`, which follow `start`. A range with one bound ends where the values of that bound's type
+// end. Otherwise `to: new Date()` would match the rows that lack the field, and `to: Date.now()` every Date.
+function keysOfBounds(start: string, from: Ordered, to: Ordered): [from: string, to: string] {
+  const bound = from ?? to;
+  if (bound === undefined) return [start, `${start}!`];
+  if (bound === null) return [start, start]; // nothing is below an absent value
+
+  const [lowest, highest] = boundsOfType(bound);
+  return [
+    start + (from === undefined || from === null ? lowest : keyOf(from)),
+    start + (to === undefined ? highest : keyOf(to)),
+  ];
 }
 
 /** A row that lacks one of the fields of a unique index cannot violate it. */
@@ -216,53 +237,48 @@ export class Table<Row extends { id: Id }> extends Part {
     return id;
   }
 
+  /** The pages that one call reads of a range count as one scan(). */
   list<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): Row[] {
-    if (!native || this.#migrating()) return [...this.scan(range)];
-
     void this.reader; // throws outside a handler
-    const { from, to, after, name } = this.#plan(range);
-    return native.rows(from, to, after, range.reverse ?? false, range.limit ?? Infinity, name !== this.name, revive);
+    const plan = this.#plan(range);
+    const { name, from, to, after, isReverse, checkpoint } = plan;
+    const limit = range.limit ?? Infinity;
+    const isPage = !present.isReadOnly && (limit !== Infinity || checkpoint !== undefined);
+    if (!native || checkpoint?.markCount || this.#migrating()) return [...this.#rows(plan, limit, isPage)];
+
+    const rows = native.rows(from, to, after, isReverse, limit, name !== this.name, revive);
+    if (isPage && rows.length > 0) {
+      const known = checkpoint ?? beginScan(plan);
+      for (let at = Math.max(rows.length - 2, 0); at < rows.length; at++)
+        endPage(rows[at], name + valuesOf(rows[at], plan.sortedBy), known);
+    }
+    return rows;
   }
 
   /**
    * As list(), but reads one row at a time. The loop may change the table, and may end early. It finds no row twice,
    * and no row that was created after the loop began.
    */
-  *scan<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): Generator<Row, void> {
-    const host = this.reader;
-    const plan = this.#plan(range);
-    const isIndex = plan.name !== this.name;
-    const isReverse = range.reverse ?? false;
-    const filter = present.isReadOnly ? undefined : new ScanFilter(plan.name, plan, isReverse);
-
-    try {
-      let backfill = this.#migrating();
-      let cursor = plan.after;
-      for (let left = range.limit ?? Infinity; left > 0;) {
-        const pair = host.next(plan.from, plan.to, cursor, isReverse);
-        if (!pair) return;
-
-        cursor = pair[0];
-        const key = isIndex ? pair[1] : pair[0];
-        if (filter && !filter.admits(key)) continue;
-
-        left--;
-        yield this.#read(backfill, key, isIndex ? host.get(key)! : pair[1]);
-        filter?.resume(cursor);
-
-        // In a blocking migration, the loop's body can complete the backfill.
-        if (backfill && present.isMigrating) backfill = this.#migrating();
-      }
-    } finally {
-      filter?.close();
-    }
+  scan<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): Generator<Row, void> {
+    return this.#rows(() => this.#plan(range), range?.limit ?? Infinity, true);
   }
 
   /** The length of list(), without reading a row. */
   count<Order extends Field<Row> | 'id' = 'id'>(range: Range<Row, Order> = {}): number {
     const host = this.reader;
-    const { from, to, after } = this.#plan(range);
-    return Math.min(host.count(from, to, after, range.reverse ?? false), range.limit ?? Infinity);
+    const { name, from, to, after, isReverse, checkpoint } = this.#plan(range);
+    const limit = range.limit ?? Infinity;
+    if (!checkpoint?.markCount) return Math.min(host.count(from, to, after, isReverse), limit);
+
+    let count = 0;
+    let known = checkpoint;
+    let pair = host.next(from, to, after, isReverse);
+    for (; pair && count < limit; pair = host.next(from, to, pair[0], isReverse)) {
+      const admitted = admit(known, name === this.name ? pair[0] : pair[1]);
+      if (admitted) count++;
+      known = admitted ?? known;
+    }
+    return count;
   }
 
   /** @internal */
@@ -315,6 +331,50 @@ export class Table<Row extends { id: Id }> extends Part {
     const second = this.#convert(backfill, key, storedText);
     if (first.text !== second.text)
       throw this.#blame(first.row.id, 'migrated', 'a row migration must depend only on the row, but two runs differ');
+  }
+
+  /**
+   * @param planned a function if the range is to be planned only when the loop begins
+   * @param isPage whether the call may write while it reads these rows, or continue after them
+   */
+  *#rows(planned: Plan | (() => Plan), limit: number, isPage: boolean): Generator<Row, void> {
+    const host = this.reader;
+    const plan = typeof planned === 'function' ? planned() : planned;
+    const isIndex = plan.name !== this.name;
+    let checkpoint = isPage && !present.isReadOnly ? (plan.checkpoint ?? beginScan(plan)) : undefined;
+    let last: Parameters<typeof endPage> | undefined;
+    let secondToLast: typeof last;
+
+    try {
+      let backfill = this.#migrating();
+      let cursor = plan.after;
+      for (let left = limit; left > 0;) {
+        const pair = host.next(plan.from, plan.to, cursor, plan.isReverse);
+        if (!pair) return;
+
+        cursor = pair[0];
+        const key = isIndex ? pair[1] : pair[0];
+        if (checkpoint?.markCount) {
+          const admitted = admit(checkpoint, key);
+          if (!admitted) continue;
+          checkpoint = admitted;
+        }
+
+        const row = this.#read(backfill, key, isIndex ? host.get(key)! : pair[1]);
+        secondToLast = last;
+        last = checkpoint && [row, cursor, checkpoint];
+
+        left--;
+        yield row;
+        if (checkpoint?.lastChange.next) checkpoint = catchUp(checkpoint, cursor);
+
+        // In a blocking migration, the loop's body can complete the backfill.
+        if (backfill && present.isMigrating) backfill = this.#migrating();
+      }
+    } finally {
+      if (secondToLast) endPage(...secondToLast);
+      if (last) endPage(...last);
+    }
   }
 
   // Read the row back. The keys must be those that delete() will compute, whatever the row's getters do. And a
@@ -519,7 +579,8 @@ export class Table<Row extends { id: Id }> extends Part {
 
     const oldText = this.indexes.length > 0 || present.scans?.has(this.name) ? host.get(key) : undefined;
     if (this.indexes.length > 0) this.#changeEntries(host, key, oldText, row);
-    if (present.scans && row && oldText === undefined) recordChange(this.name, key);
+    if (present.scans && row && oldText === undefined) recordChange(this.name, key, undefined, false);
+    if (present.scans && !row && oldText !== undefined) recordChange(this.name, key, key, true);
 
     if (row) host.put(key, this.#migrating()?.stamp(key, text) ?? text);
     else if (!host.delete(key)) return false;
@@ -558,20 +619,24 @@ export class Table<Row extends { id: Id }> extends Part {
       const { index, before, after } = moves[at]!;
       if (before) host.delete(before);
       if (after) host.put(after, key);
-      if (after && present.scans) recordChange(this.nameOf(index), key, before);
+      if (present.scans) recordChange(this.nameOf(index), key, before, !after);
     }
   }
 
   // Choose the first index that serves the range, and compute the bounds of its keys. The table itself counts as an
   // index without fields, and every index ends with the id.
-  #plan(range: Range<Row, any>): Bounds & { name: string } {
+  #plan(range: Range<Row, any>): Plan {
     const { where = {}, from, to, after } = range;
 
     // A number or an empty string has no fields, and would select every row.
     if (typeof range !== 'object' || typeof where !== 'object')
       throw new TypeError('a range and its `where` must be objects, as in { where: { id: 7 } }');
 
+    // A missing argument would otherwise find every row that lacks the field, such as all users without a token.
     const equal = Object.keys(where);
+    for (let at = 0; at < equal.length; at++)
+      if ((where as Fields)[equal[at]!] === undefined)
+        throw new TypeError(`where.${equal[at]} is undefined; to find the rows that lack this field, pass null`);
 
     for (const part in range)
       if (!RANGE.has(part)) throw new TypeError(`a range has no '${part}'; it has ${[...RANGE].join(', ')}`);
@@ -590,12 +655,19 @@ export class Table<Row extends { id: Id }> extends Part {
       if (index !== BY_ID) this.#requireComplete(name);
 
       const start = name + valuesOf(where, sortedBy, equal.length);
-      return {
-        from: from === undefined ? start : start + keyOf(from),
-        to: to === undefined ? `${start}!` : start + keyOf(to),
-        after: after ? name + valuesOf(after, sortedBy) : '',
+      const keys = keysOfBounds(start, from as Ordered, to as Ordered);
+      const plan: Plan = {
         name,
+        from: keys[0],
+        to: keys[1],
+        after: after ? name + valuesOf(after, sortedBy) : '',
+        isReverse: range.reverse ?? false,
+        sortedBy,
+        checkpoint: undefined,
       };
+
+      const earlier = after && continuePage(plan, after);
+      return earlier ? { ...plan, after: earlier.cursor, checkpoint: earlier.checkpoint } : plan;
     }
 
     const wanted = order === undefined || order === 'id' ? equal : [...equal, order];

@@ -6,6 +6,7 @@ import { test } from 'node:test';
 import { Simulation } from 'lockstep-machine/testing';
 import * as differential from './differential.js';
 import * as edges from './edges.js';
+import * as lookups from './lookups.js';
 
 test('dates, numbers, bigints, strings and JSON are the same as in V8', () => {
   const engine = new Simulation(differential);
@@ -79,6 +80,10 @@ test('timers and jobs reach their handlers, also after an upgrade', () => {
   app.advance(10);
   app.work('mail', () => assert.fail('no server'));
   assert.deepEqual(app.rows('rows'), [{ id: 'é', value: 'no server' }]);
+});
+
+test('a migration needs no memory for the rows that it looks up', () => {
+  assert.equal(new Simulation(differential).upgrade(lookups).command('count'), 1);
 });
 
 test('what is unsupported fails the call, even if a package catches the exception', () => {

@@ -189,7 +189,7 @@ test('an empty or absent value finds only the rows that have it, and a bare valu
   const idsOf = (range: any) => run(() => users.list(range).map(({ id }) => id));
   run(() => ['a', 'a b', 'ab'].map((team, id) => users.put({ id, team, email: 'x' })));
 
-  for (const where of [{ team: '' }, { team: undefined }, { team: 'a', email: '' }, { id: undefined }])
+  for (const where of [{ team: '' }, { team: null }, { team: 'a', email: '' }, { id: null }])
     assert.deepEqual(idsOf({ where }), []);
   assert.deepEqual(idsOf({ where: { team: 'a' } }), [0]);
   assert.equal(
@@ -198,6 +198,109 @@ test('an empty or absent value finds only the rows that have it, and a bare valu
   );
 
   for (const range of [7, '', { where: 7 }, { where: '' }]) assert.throws(() => idsOf(range), /must be objects/);
+});
+
+test('undefined in `where` is an error, and null finds the rows that lack the field', () => {
+  const users = table<User>().unique('email').index('team', 'email');
+  const [, run] = machineOf({ users }).start();
+  run(() => [users.put({ id: 1, team: 'a' }), users.put({ id: 2, team: 'a', email: 'x' })]);
+
+  for (const where of [{ email: undefined }, { team: 'a', email: undefined }] as any[])
+    for (const read of [() => users.list({ where }), () => [...users.scan({ where })], () => users.count({ where })])
+      assert.throws(() => run(read), /where\.email is undefined/);
+
+  assert.deepEqual(
+    run(() => users.list({ where: { email: null } })),
+    [{ id: 1, team: 'a' }],
+  );
+});
+
+test('a bound matches no row that lacks the field, and no value of another type', () => {
+  const things = table<{ id: number; value?: any }>().index('value');
+  const [, run] = machineOf({ things }).start();
+  const idsOf = (range: object) => run(() => things.list({ orderBy: 'value', ...range }).map(({ id }) => id));
+  const pairs = [
+    ['a', 'b'],
+    [-1n, 1n],
+    [new Date(1), new Date(2)],
+    [1, 2],
+    [Uint8Array.of(1), Uint8Array.of(2)],
+  ];
+  run(() => [...pairs.flat(), null, undefined].forEach((value, id) => things.put({ id, value })));
+
+  for (const [at, [, higher]] of pairs.entries()) {
+    assert.deepEqual(idsOf({ to: higher }), [2 * at]);
+    assert.deepEqual(idsOf({ from: null, to: higher, reverse: true }), [2 * at]);
+    assert.deepEqual(idsOf({ from: higher }), [2 * at + 1]);
+  }
+  assert.deepEqual(idsOf({ to: null }), []);
+  assert.deepEqual(idsOf({ from: null, limit: 2 }), [10, 11]);
+});
+
+function withSalaries() {
+  const staff = table<{ id: number; salary: number }>().index('salary');
+  const [app, run] = machineOf({ staff }).start();
+  run(() => [10_000, 10_100, 10_200, 10_300, 24_000].forEach((salary, id) => staff.put({ id, salary })));
+  return { staff, app, run };
+}
+
+test('a loop over pages changes each row once, whether `after` is a copy or the changed row', () => {
+  for (const isCopy of [false, true]) {
+    const { staff, app, run } = withSalaries();
+    run(() => {
+      for (let after; ;) {
+        const page: { id: number; salary: number }[] = staff.list({ orderBy: 'salary', to: 25_000, limit: 2, after });
+        if (page.length === 0) return;
+
+        after = isCopy ? { ...page.at(-1)! } : page.at(-1);
+        for (const row of page) staff.put(Object.assign(row, { salary: row.salary + row.salary / 10 }));
+      }
+    });
+    assert.deepEqual(
+      app.rows('staff').map(({ salary }) => salary),
+      [11_000, 11_110, 11_220, 11_330, 26_400],
+    );
+  }
+});
+
+test('another range, another call, and a list without a limit continue no page', () => {
+  const { staff, run } = withSalaries();
+  const addAndCount = (id: number, range: object) => {
+    staff.put({ id, salary: 0 });
+    return staff.count(range);
+  };
+
+  assert.equal(
+    run(() => addAndCount(5, { after: staff.list().at(-1) })),
+    1,
+  );
+  assert.equal(
+    run(() => addAndCount(6, { after: staff.list({ limit: 1 })[0], to: 99 })),
+    6,
+  );
+  assert.equal(
+    run(() => addAndCount(7, { after: { id: 0 }, to: 99 })),
+    7,
+  );
+});
+
+test('a row that is deleted and put again counts as moved', (context) => {
+  const log = context.mock.method(console, 'log', () => {});
+  for (const orderBy of ['id', 'salary'] as const) {
+    const { staff, run } = withSalaries();
+    const found: number[] = [];
+    run(() => {
+      for (const { id } of staff.scan({ orderBy })) {
+        found.push(id);
+        for (const row of staff.list()) {
+          staff.delete(row.id);
+          staff.put({ ...row, salary: row.salary + 150 });
+        }
+      }
+    });
+    assert.deepEqual(found, [0, 1, 2, 3, 4]);
+  }
+  assert.equal(log.mock.callCount(), 0);
 });
 
 test('a handler lacks the globals that a node lacks', () => {

@@ -46,6 +46,7 @@ export const compare = command(v.object({ seed: v.number() }), ({ seed }) => {
       .filter(
         (row) =>
           (!isNarrow || row[first] === equal) &&
+          (row[orderBy] !== undefined || (from ?? to) === undefined) &&
           rank(orderBy, row[orderBy]) >= rank(orderBy, from) &&
           (to === undefined || rank(orderBy, row[orderBy]) < rank(orderBy, to)),
       )
@@ -56,7 +57,7 @@ export const compare = command(v.object({ seed: v.number() }), ({ seed }) => {
             rank(second, a[second]) - rank(second, b[second]) ||
             a.id - b.id),
       );
-    const range = { where: isNarrow ? { [first]: equal } : {}, orderBy, from, to, reverse };
+    const range = { where: isNarrow ? { [first]: equal ?? null } : {}, orderBy, from, to, reverse };
     const page = rows.list({ ...range, limit: 3 });
     const found = [...page, ...(page.length === 3 ? rows.list({ ...range, after: page[2] }) : [])];
     if (show(found) !== show(expected) || rows.count(range) !== expected.length)
@@ -73,12 +74,14 @@ interface Item {
 export const items = table<Item>().index('price');
 export const plain = table<Item>();
 
-/** Nested scans whose loops create, move and delete rows. The model remembers every row that a scan must not yield. */
+/**
+ * Nested scans and loops over pages that create, move and delete rows. The model remembers every row that a scan must
+ * not yield.
+ */
 export const scanAndWrite = command(v.object({ seed: v.number() }), ({ seed }) => {
   const below = (count: number) => (seed = (seed * 48271 + 1) % 0x7fffffff) % count;
   const chosen = below(4) > 0 ? items : plain;
   const model = new Map(chosen.list().map((item) => [item.id, item]));
-  const hiddenByScan: Set<number>[] = [];
 
   function write(id: number): void {
     if (below(5) === 0) {
@@ -87,40 +90,71 @@ export const scanAndWrite = command(v.object({ seed: v.number() }), ({ seed }) =
       return;
     }
 
-    if (!model.has(id)) for (const hidden of hiddenByScan) hidden.add(id);
     model.set(id, chosen.put({ id, price: below(12) }));
   }
 
   function scan(depth: number): void {
     const orderBy = chosen === items && below(4) > 0 ? 'price' : 'id';
     const reverse = below(2) > 0;
-    const after = below(3) === 0 ? { id: below(12), price: below(12) } : undefined;
-    const range = { orderBy, from: below(4), to: 8 + below(5), reverse, after, limit: 4 + below(12) } as const;
+    const after = below(3) === 0 ? { id: below(12) + 0.5, price: below(12) } : undefined;
+    const range = { orderBy, from: below(4), to: 8 + below(5), reverse } as const;
     const order = (a: Item, b: Item) => (reverse ? -1 : 1) * (a[orderBy] - b[orderBy] || a.id - b.id);
 
-    const hidden = new Set<number>();
-    const found = chosen.scan(range);
-    hiddenByScan.push(hidden);
-
+    // The ids of the rows that existed when the scan began, and that it has not found yet.
+    const awaited = new Set(model.keys());
     let last = after;
-    for (let count = 0; depth === 0 || below(8) > 0; count++) {
-      const [expected] = [...model.values()]
-        .filter((item) => count < range.limit && item[orderBy] >= range.from && item[orderBy] < range.to)
-        .filter((item) => !hidden.has(item.id) && (!last || order(last, item) < 0))
-        .sort(order);
-      const item = found.next().value;
-      if (show(item) !== show(expected)) throw new Error(`${show(range)} gives ${show(item)}, not ${show(expected)}`);
-      if (!item) break;
 
-      last = item;
-      hidden.add(item.id);
+    const remaining = () =>
+      [...model.values()]
+        .filter((item) => item[orderBy] >= range.from && item[orderBy] < range.to)
+        .filter((item) => awaited.has(item.id) && (!last || order(last, item) < 0))
+        .sort(order);
+
+    function expect(actual: unknown, expected: unknown): void {
+      if (show(actual) !== show(expected))
+        throw new Error(`${show(range)} gives ${show(actual)}, not ${show(expected)}`);
+    }
+
+    function visit(item: Item): void {
       for (let writes = below(4); writes > 0; writes--) write(below(2) ? item.id : below(12));
       if (depth < 2 && below(8) === 0) scan(depth + 1);
     }
 
-    // Some inner scans are abandoned without being closed.
-    hiddenByScan.pop();
-    if (below(2)) found.return();
+    function readWithList(limit: number): boolean {
+      const page = chosen.list({ ...range, after: last, limit });
+      expect(page, remaining().slice(0, limit));
+      if (page.length > 1 && below(2)) page.pop();
+
+      for (const item of page) awaited.delete(item.id);
+      last = page.at(-1);
+      page.forEach(visit);
+      return page.length > 0;
+    }
+
+    function readWithScan(limit: number): boolean {
+      const found = chosen.scan({ ...range, after: last, limit });
+      for (let count = 0; depth === 0 || below(8) > 0; count++) {
+        const item = found.next().value;
+        expect(item, count < limit ? remaining()[0] : undefined);
+        if (!item) return count > 0;
+
+        last = item;
+        awaited.delete(item.id);
+        visit(item);
+      }
+
+      // Some inner scans are abandoned without being closed.
+      if (below(2)) found.return();
+      return false;
+    }
+
+    for (let hasMore = true; hasMore;) {
+      // Looking ahead must not take a row from the next page.
+      if (below(3) === 0) expect(chosen.list({ ...range, after: last, limit: 2 }), remaining().slice(0, 2));
+      if (below(3) === 0) expect(chosen.count({ ...range, after: last }), remaining().length);
+
+      hasMore = below(2) ? readWithList(1 + below(4)) : readWithScan(1 + below(12));
+    }
   }
 
   for (let count = 0; count < 12; count++) write(below(12));
