@@ -7,9 +7,9 @@ from test_machine import MachineCase, build, sha256
 
 
 class Repairs(MachineCase):
-    def version(self, name, invalid):
+    def version(self, name, invalid, text=1):
         source = settings.SOURCE / "tests/system/tables/names.c"
-        return build(source, f"{self.directory}/{name}.so", f'-DINVALID="{invalid}"')
+        return build(source, f"{self.directory}/{name}.so", f'-DINVALID="{invalid}"', f'-DVERSION="{text}"')
 
     def start(self, plugin, nodes):
         self.nodes = self.cluster(nodes=nodes, machine=plugin)
@@ -22,8 +22,10 @@ class Repairs(MachineCase):
     def test_an_upgrade_passes_only_the_unreadable_rows_that_the_active_version_has_too(self):
         self.start(self.version("first", "!"), nodes=1)
         self.lockstep("propose", "b bob?")
-        stricter = self.version("stricter", "!?")
-        self.assertIn("user/b is not a valid row", self.lockstep("machine", "upgrade", stricter, code=5))
+        stricter = self.version("stricter", "!?", text=2)
+        self.assertIn(
+            "user/b is not a valid row", self.lockstep("machine", "upgrade", stricter, "--confirm", "system", code=5)
+        )
 
         self.lockstep("propose", "c cy!")
         self.assertIn("2 rows cannot be read", self.lockstep("machine", "upgrade", stricter, code=5))

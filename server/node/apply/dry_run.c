@@ -11,8 +11,9 @@
  * the active version on the leader only. At most two of these children exist at a time.
  *
  *   running machine ─> [original] ─> candidate ─> reader
- *                                              ├> [way_back]
- *                                              └> [control]    only if the candidate cannot read some rows
+ *                                 └> [control] └> [way_back]
+ *
+ * If the candidate cannot read some rows, the dry run starts over with `control`, which checks the same rows.
  *
  * For a plain state machine, the child that has verified the snapshot has the place of `original`, on every member. So
  * the running machine takes one snapshot at most. */
@@ -36,15 +37,20 @@ struct node_dry_run {
     struct dry_run_details details;
     bool is_own; /* this node asks the others for the dry run */
     struct dry_run_scope scope;
-    struct child *candidate;  /* runs the new version */
-    struct child *reader;     /* runs the new version too, and restores a snapshot that `candidate` writes */
-    struct child *active;     /* runs the current version, and verifies that version's snapshot */
-    struct child *replay;     /* runs the current version from the log, in place of the running machine */
-    struct child *original;   /* runs the current version, and keeps the state that `candidate` has converted */
-    struct child *way_back;   /* runs the current version, and restores a snapshot that `candidate` writes */
-    struct child *control;    /* the same, to find out whether the current version can read all rows */
-    enum dry_run_phase phase; /* of the started candidate */
-    bool changes_state;       /* a managed state has another hash after the conversion */
+    struct child *candidate; /* runs the new version */
+    struct child *reader;    /* runs the new version too, and restores a snapshot that `candidate` writes */
+    struct child *active;    /* runs the current version, and verifies that version's snapshot */
+    struct child *replay;    /* runs the current version from the log, in place of the running machine */
+    struct child *original;  /* runs the current version, and keeps the state that `candidate` has converted */
+    struct child *way_back;  /* runs the current version, and restores a snapshot that `candidate` writes */
+    struct child *control;   /* runs the current version, and checks the rows of `original` */
+    struct control_result {
+        enum { CONTROL_NOT_NEEDED, CONTROL_NEEDED, CONTROL_DONE } progress;
+        uint64_t unreadable_hash;     /* as on the board */
+        char why[NODE_WHY_BYTES_MAX]; /* why the current version has rejected its own rows; "" = it has not */
+    } control_result;
+    enum dry_run_phase phase;              /* of the started candidate */
+    bool changes_state;                    /* a managed state has another hash after the conversion */
     char original_why[NODE_WHY_BYTES_MAX]; /* why `original` has failed; "" = it has not */
     uint64_t paused_ns;                    /* for how long the running machine has paused for this dry run */
     bool candidate_pauses;          /* the candidate's snapshot adds to that, because the running machine takes it */
@@ -203,6 +209,40 @@ static bool dry_run_needs_original(const struct apply *apply)
     return t->scope.examines && has_runtime && !node_machine_status(apply)->has_entities && t->original_why[0] == 0;
 }
 
+/* Whether the child is still checking its rows (BG5). */
+static bool dry_run_checks_rows(const struct child *child)
+{
+    return child_runs(child) && child->plan.checks_work && (child->channel.board->flags & RUNNER_CHECKED) == 0;
+}
+
+/* Lets the active version check its own rows if that is needed, and returns false while that goes on. */
+static bool dry_run_control_is_over(struct apply *apply)
+{
+    struct node_dry_run *t = apply->dry_run;
+    struct control_result *result = &t->control_result;
+    if (result->progress != CONTROL_NEEDED) return true;
+
+    const struct child_plan plan = {.source = CHILD_FROM_PARENT,
+                                    .parent = t->original,
+                                    .is_dry_run = true,
+                                    .checks_work = true,
+                                    .is_examined = true};
+    if (t->control == NULL) t->control = node_child_open(apply, &plan);
+
+    if (child_has_ended(t->control)) {
+        if (child_is_blamed(t->control)) snprintf(result->why, sizeof result->why, "%s", t->control->why);
+    } else if (child_runs(t->control) && !dry_run_checks_rows(t->control)) {
+        result->unreadable_hash = t->control->channel.board->unreadable_hash;
+    } else {
+        t->details.checking_ns += apply->passed_ns;
+        return false;
+    }
+
+    result->progress = CONTROL_DONE;
+    node_child_close(apply, &t->control);
+    return true;
+}
+
 /* Opens the candidate as soon as `original` has started. A state without any entry cannot be handed over. */
 static void dry_run_start_from_original(struct apply *apply)
 {
@@ -210,6 +250,8 @@ static void dry_run_start_from_original(struct apply *apply)
     if (!child_runs(t->original)) return;
 
     if (t->original->status.applied_index == 0) node_child_close(apply, &t->original);
+    if (t->original != NULL && !dry_run_control_is_over(apply)) return;
+
     dry_run_open_candidate(apply,
                            (struct child_plan){.source = t->original != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
                                                .parent = t->original,
@@ -404,25 +446,6 @@ static bool dry_run_reads_own_snapshot(struct apply *apply)
     return false;
 }
 
-/* Whether the child is still checking its rows (BG5). */
-static bool dry_run_checks_rows(const struct child *child)
-{
-    return child_runs(child) && child->plan.checks_work && (child->channel.board->flags & RUNNER_CHECKED) == 0;
-}
-
-/* The active version, with the candidate's state. */
-static struct child_plan dry_run_rollback_plan(struct apply *apply, bool checks_work)
-{
-    return (struct child_plan){.source = CHILD_FROM_PARENT,
-                               .parent = apply->dry_run->candidate,
-                               .is_dry_run = true,
-                               .runs_candidate = true,
-                               .candidate = *node_version_file(apply, &node_record(apply)->active),
-                               .checks_work = checks_work,
-                               .is_examined = true,
-                               .is_rollback = true};
-}
-
 /* Lets the active version take the candidate's state, as in a rollback. Returns whether the result is known. */
 static bool dry_run_has_tried_way_back(struct apply *apply)
 {
@@ -437,7 +460,14 @@ static bool dry_run_has_tried_way_back(struct apply *apply)
     }
 
     /* The active version can use its own work and rows, unless the conversion has changed them. */
-    const struct child_plan plan = dry_run_rollback_plan(apply, t->scope.checks_work && t->changes_state);
+    const struct child_plan plan = {.source = CHILD_FROM_PARENT,
+                                    .parent = t->candidate,
+                                    .is_dry_run = true,
+                                    .runs_candidate = true,
+                                    .candidate = *node_version_file(apply, active),
+                                    .checks_work = t->scope.checks_work && t->changes_state,
+                                    .is_examined = true,
+                                    .is_rollback = true};
     if (t->way_back == NULL) t->way_back = node_child_open(apply, &plan);
 
     if (child_has_ended(t->way_back)) {
@@ -466,8 +496,7 @@ static bool dry_run_has_checked_rows(struct apply *apply)
     const struct channel_board *board = candidate->channel.board;
     struct dry_run_details *details = &apply->dry_run->details;
     const bool is_done = !dry_run_checks_rows(candidate);
-    const bool reads_rows = !is_done || details->is_counting || dry_run_checks_rows(apply->dry_run->way_back) ||
-                            dry_run_checks_rows(apply->dry_run->control);
+    const bool reads_rows = !is_done || details->is_counting || dry_run_checks_rows(apply->dry_run->way_back);
 
     details->switch_pause_ns = candidate->spool_ns + board->restore_ns;
     details->pause_ns = apply->dry_run->paused_ns + details->switch_pause_ns;
@@ -488,18 +517,20 @@ static bool dry_run_tolerates_unreadable_rows(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     const uint64_t hash = t->candidate->channel.board->unreadable_hash;
-    if (hash == 0) return true;
+    struct control_result *control = &t->control_result;
+    if (hash == 0 || hash == control->unreadable_hash) return true;
 
-    const struct child_plan plan = dry_run_rollback_plan(apply, true);
-    if (t->control == NULL) t->control = node_child_open(apply, &plan);
+    if (control->progress == CONTROL_NOT_NEEDED) {
+        control->progress = CONTROL_NEEDED;
+        t->starts = 0;
+        dry_run_close_children(apply);
+        return false;
+    }
 
-    if (!child_has_ended(t->control)) {
-        if (!child_runs(t->control) || dry_run_checks_rows(t->control)) return false;
-        if (t->control->channel.board->unreadable_hash == hash) return true;
-    } else if (child_is_blamed(t->control)) {
-        /* A runtime of 0.6 fails at the first such row, so the operator must compare. */
+    /* A runtime of 0.6 fails at the first such row, so the operator must compare. */
+    if (control->why[0] != 0) {
         DRY_RUN_NOTE(t->details.risks, "the new version cannot read every row: %s; the active version fails too: %s",
-                     t->details.warning, t->control->why);
+                     t->details.warning, control->why);
         t->details.warning[0] = 0;
         return true;
     }
@@ -558,6 +589,7 @@ static void dry_run_original_ended(struct apply *apply)
         return;
     }
 
+    node_child_close(apply, &t->control);
     snprintf(t->original_why, sizeof t->original_why, "%s", t->original->why);
     node_child_close(apply, &t->original);
 }
@@ -619,7 +651,6 @@ void node_dry_run_step(struct apply *apply)
     if (child_has_ended(t->candidate)) dry_run_child_ended(apply, t->candidate);
     if (child_has_ended(t->reader)) dry_run_child_ended(apply, t->reader);
     if (t->way_back != NULL && t->way_back->fault.cause == CAUSE_OUTDATED) dry_run_close_children(apply);
-    if (t->control != NULL && t->control->fault.cause == CAUSE_OUTDATED) dry_run_close_children(apply);
 
     const struct child *successor = t->original != NULL ? t->original : t->active;
     if (t->candidate != NULL) successor = t->candidate;

@@ -9,6 +9,9 @@
 #ifndef INVALID
 #define INVALID ""
 #endif
+#ifndef VERSION
+#define VERSION "1"
+#endif
 
 static void *name_decode(const struct lockstep_table_spec *table, struct lockstep_bytes row)
 {
@@ -48,4 +51,11 @@ static int names_query(struct lockstep_state *state, struct lockstep_bytes name)
     return lockstep_reply(state, lockstep_scan_next(state, &scan) ? scan.id : lockstep_text("nobody"));
 }
 
-LOCKSTEP_MANAGED("names", "1", .apply = names_apply, .query = names_query, .schema = &schema);
+/* Like that of the templates, this rejects the state of a later version. */
+static int names_convert(struct lockstep_state *state, const char *from_version)
+{
+    return strcmp(from_version, VERSION) < 0 ? 0 : lockstep_reject(state, 1, "unknown version");
+}
+
+LOCKSTEP_MANAGED("names", VERSION, .convert = names_convert, .apply = names_apply, .query = names_query,
+                 .schema = &schema);
