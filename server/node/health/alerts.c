@@ -526,11 +526,15 @@ static void alerts_import(struct health *health, const struct application *figur
                  "A database import is at %d%%, and all other SQL is rejected", (int)(100 * share));
 }
 
-/* An import, a full state and a dead letter each have a problem of their own, which names the cause. */
+/* An import, a full state and a dead letter each have a problem of their own, which names the cause. Indexes are
+ * built one at a time, so a backfill is not stuck while another advances. */
 static void alerts_backfills(struct health *health, const struct overview_application *application)
 {
     const struct application *figures = application->figures;
     if (application_import(figures) != NULL) return;
+
+    for (size_t i = 0; i < figures->backfill_count; i++)
+        if (!application->backfills[i].is_stuck && figures->backfills[i].is_stopped == 0) return;
 
     for (size_t i = 0; i < figures->backfill_count; i++) {
         const struct application_backfill *backfill = &figures->backfills[i];
@@ -551,7 +555,6 @@ static void alerts_dead_letters(struct health *health, const struct application 
     const struct application_totals *totals = &figures->totals;
     if (totals->dead_letters == 0) return;
 
-    /* The dead letter of an index is neither a timer nor an answer. */
     for (size_t i = 0; i < figures->backfill_count; i++) {
         if (figures->backfills[i].is_stopped != BACKFILL_FAILED) continue;
 
@@ -561,8 +564,8 @@ static void alerts_dead_letters(struct health *health, const struct application 
         return;
     }
 
-    const char *one = totals->is_managed ? "timer or answer is a dead letter" : "message is a dead letter";
-    const char *several = totals->is_managed ? "timers or answers are dead letters" : "messages are dead letters";
+    const char *one = totals->is_managed ? "dead letter waits" : "message is a dead letter";
+    const char *several = totals->is_managed ? "dead letters wait" : "messages are dead letters";
     alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "%s",
                  alerts_amount(totals->dead_letters, one, several).text);
 }

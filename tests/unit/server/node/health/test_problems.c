@@ -988,6 +988,21 @@ TEST_LOOP(slow_backfill_is_no_problem, 0, 2)
     }
 }
 
+TEST(backfill_that_waits_for_its_turn_is_not_stuck)
+{
+    begin();
+    for (uint64_t done = 1; done <= 3; done++) {
+        struct application *f = figures_begin();
+        f->backfill_count = 2;
+        f->backfills[0] = (struct application_backfill){"user_email", .done = done, .total = 100};
+        f->backfills[1] = (struct application_backfill){"user_zip", .total = 100};
+        figures_publish();
+
+        cluster_run(cluster, 3 * MINUTE);
+        ck_assert_str_eq(view(other)->headline, "Working normally");
+    }
+}
+
 TEST(outage_does_not_count_against_a_backfill)
 {
     begin();
