@@ -228,8 +228,8 @@ static inline bool lockstep_scan_next(struct lockstep_state *state, struct locks
     return state->calls->tables->next(state, scan);
 }
 
-/* Return the number of rows that lockstep_scan_next() would still find. This visits them only while the index
- * is being repaired, or if the call has moved or created rows since the scan was opened. */
+/* Return the number of rows that the rest of the range has now, also if this scan would skip some as its call's own
+ * writes. The rows are visited only while their index is being repaired. */
 static inline uint64_t lockstep_scan_count(struct lockstep_state *state, struct lockstep_scan *scan)
 {
     return state->calls->tables->count(state, scan);

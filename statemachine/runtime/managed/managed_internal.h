@@ -22,13 +22,14 @@ static_assert(MANAGED_ROW_BYTES_MAX + 2048 <= SYSTEM_ROW_BYTES_MAX,
 enum {
     MANAGED_ROW_DUE = 0, /* not a row: an entry in the index of rows by due time */
     MANAGED_ROW_TIMER = SYSTEM_ROW_OWN,
-    MANAGED_ROW_ANSWER,  /* a job's answer that waits for free space */
-    MANAGED_ROW_EVENTS,  /* a chunk of the events of convert() (MS16) */
-    MANAGED_ROW_REWINDS, /* the only row has a struct rewinds, and the last key that its pass has visited */
-    MANAGED_ROW_INDEX,   /* the phase of an index (tables/catalog.c) */
-    MANAGED_ROW_ENTRY,   /* not a row: an entry of an index (tables/entries.c) */
-    MANAGED_ROW_LAST_ID, /* the only row has the last result of lockstep_new_id() (ids.c) */
-    MANAGED_ROW_SEARCH,  /* the only row has the struct search of a running search for work that crashes (BG1) */
+    MANAGED_ROW_ANSWER,       /* a job's answer that waits for free space */
+    MANAGED_ROW_EVENTS,       /* a chunk of the events of convert() (MS16) */
+    MANAGED_ROW_REWINDS,      /* the only row has a struct rewinds, and the last key that its pass has visited */
+    MANAGED_ROW_INDEX,        /* the phase of an index (tables/catalog.c) */
+    MANAGED_ROW_ENTRY,        /* not a row: an entry of an index (tables/entries.c) */
+    MANAGED_ROW_LAST_ID,      /* the only row has the last result of lockstep_new_id() (ids.c) */
+    MANAGED_ROW_SEARCH,       /* the only row has the struct search of a running search for work that crashes (BG1) */
+    MANAGED_ROW_INDEX_REPAIR, /* what is wrong with an index (tables/catalog.c) */
 };
 
 /* The `owner` of a job says what the version that added the job would do with its answer. */
@@ -80,7 +81,7 @@ struct managed {
 
     bool has_deferred_events; /* there are rows of the type MANAGED_ROW_EVENTS */
     struct rewinds rewinds;   /* as in the row MANAGED_ROW_REWINDS */
-    bool is_in_rewind_step;
+    bool is_in_rewind_step, is_converting;
     struct table_engine tables;
 
     /* These only decide what the operator sees. */

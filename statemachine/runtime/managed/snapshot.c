@@ -92,13 +92,15 @@ static int managed_read(struct lockstep_reader *reader, void *to, size_t bytes)
     return 0;
 }
 
-static enum index_seal managed_examine_seal(const struct managed *managed, const struct managed_head *head)
+static enum index_origin managed_find_origin(const struct managed *managed, const struct lockstep_reader *reader,
+                                             const struct managed_head *head)
 {
-    if (head->lacks_seal != 0) return SEAL_ABSENT;
-    return head->index_seal == indexes_seal(managed) ? SEAL_INTACT : SEAL_BROKEN;
+    if (reader->size > offsetof(struct lockstep_reader, is_restart) && reader->is_restart != 0) return ORIGIN_RESTART;
+    if (head->lacks_seal != 0) return ORIGIN_UNSEALED;
+    return head->index_seal == indexes_seal(managed) ? ORIGIN_SEALED : ORIGIN_BROKEN_SEAL;
 }
 
-static int managed_read_state(struct managed *managed, struct lockstep_reader *reader, enum index_seal *ret_seal)
+static int managed_read_state(struct managed *managed, struct lockstep_reader *reader, enum index_origin *ret_origin)
 {
     enum { FORMAT_BYTES = offsetof(struct managed_head, quota_bytes) };
     struct managed_head head;
@@ -118,7 +120,7 @@ static int managed_read_state(struct managed *managed, struct lockstep_reader *r
     managed->time_ns = head.time_ns;
     managed->counts = head.counts;
     managed_search_restore(managed);
-    *ret_seal = managed_examine_seal(managed, &head);
+    *ret_origin = managed_find_origin(managed, reader, &head);
 
     /* The host has already restored the map, which must be the one that this head was written with. */
     if (!managed_totals_equal(managed->call.totals[MANAGED_PAIRS], &head.map) ||
@@ -147,7 +149,12 @@ static int managed_enter_convert(void *argument)
 static int managed_begin_convert(struct managed *managed, const char *from_version, bool may_change)
 {
     (void)managed_call_begin(&managed->call, NULL, may_change);
-    return managed_run_author(managed, managed_enter_convert, &(struct convert_run){managed, from_version});
+
+    managed->is_converting = true;
+    const int returned =
+        managed_run_author(managed, managed_enter_convert, &(struct convert_run){managed, from_version});
+    managed->is_converting = false;
+    return returned;
 }
 
 /* Run the author's convert() on a state written by another version. A failure rejects the upgrade. */
@@ -199,12 +206,10 @@ static int managed_convert_if_needed(struct managed *managed, struct lockstep_re
 }
 
 /* The indexes follow the writes of convert(), so they are adopted before it, and built after it. */
-static int managed_take_over(struct managed *managed, struct lockstep_reader *reader, enum index_seal seal)
+static int managed_take_over(struct managed *managed, struct lockstep_reader *reader, enum index_origin origin)
 {
-    const bool is_restart = reader->size > offsetof(struct lockstep_reader, is_restart) && reader->is_restart != 0;
     indexes_schedule(managed);
-
-    const bool is_adopted = !is_restart && indexes_adopt(managed, seal);
+    const bool is_adopted = indexes_adopt(managed, origin);
     if (managed->call.failure < 0) return managed->call.failure;
 
     const int rc = managed_convert_if_needed(managed, reader);
@@ -214,10 +219,10 @@ static int managed_take_over(struct managed *managed, struct lockstep_reader *re
 int managed_restore(void *machine, struct lockstep_reader *reader)
 {
     struct managed *managed = machine;
-    enum index_seal seal = SEAL_ABSENT;
-    int rc = managed_read_state(managed, reader, &seal);
+    enum index_origin origin = ORIGIN_UNSEALED;
+    int rc = managed_read_state(managed, reader, &origin);
     if (rc == 0) managed_rewind_restore(managed);
-    if (rc == 0) rc = managed_take_over(managed, reader, seal);
+    if (rc == 0) rc = managed_take_over(managed, reader, origin);
     if (rc != 0) return rc;
 
     managed->has_deferred_events = managed_rows_count(managed, MANAGED_ROW_EVENTS) > 0;

@@ -2,6 +2,8 @@
 /* test_managed_indexes.c - the tables and indexes of lockstep/table.h: writes, builds, upgrades and repairs. */
 #include "tests/unit/statemachine/items_rig.h"
 
+#include <stdlib.h>
+
 TEST_FIXTURE(items_open, items_close);
 
 static void expect_text(const void *text, const char *part)
@@ -315,6 +317,20 @@ TEST(an_old_duplicate_is_reported_and_its_index_is_in_service)
               items_report()->totals.dead_letters == 0);
 }
 
+TEST(the_dry_run_passes_a_duplicate_only_if_it_was_reported_before)
+{
+    items_fill(LARGE);
+    ck_assert_int_eq(PUT(LARGE, .code = LARGE), 0);
+    items_upgrade(CODE);
+    (void)items_settle();
+
+    items_upgrade(CODE | TAG);
+    ck_assert_str_eq(items_dry_run(), "");
+    (void)items_settle();
+    ck_assert_uint_eq(items_report()->backfills[0].is_stopped, BACKFILL_FAILED);
+    expect_text(items_broken_invariant(), "have the same key");
+}
+
 TEST(a_row_on_which_a_new_function_fails_is_found_and_can_be_deleted)
 {
     items_upgrade(GROUP);
@@ -331,11 +347,13 @@ TEST(a_row_on_which_a_new_function_fails_is_found_and_can_be_deleted)
     ck_assert(items_read_index(&by_code) == 0 && items_read_index(&by_group) == 0 && reading.first_count == 0);
 }
 
-TEST(a_unique_build_passes_an_unreadable_row_so_that_it_can_be_replaced) /* TB4 */
+TEST(a_forced_unique_build_passes_an_unreadable_row_so_that_it_can_be_replaced) /* TB4 */
 {
     items_fill(LARGE);
     ck_assert_int_eq(PUT(7, .code = 8, .is_unreadable = true), 0);
     items_upgrade(CODE);
+    expect_text(items_dry_run(), "item/0007 is not a valid row; an upgrade that adds an index");
+
     (void)items_settle();
     ck_assert(slice_is(items_only_dead_letter().why, "item/0007 is not a valid row"));
 
@@ -378,7 +396,6 @@ TEST(an_unreadable_row_is_replaced_while_its_indexes_stay_in_service) /* TB2 */
     items_upgrade(ALL);
     items_fill(LARGE);
     ck_assert(PUT(7, .code = 5000, .is_unreadable = true) == 0 && PUT(8, .code = 9, .is_unreadable = true) == 0);
-    const uint64_t bytes = items_report()->totals.bytes;
     ck_assert_int_eq(PUT(7, .code = 6000), 0);
 
     do {
@@ -388,7 +405,7 @@ TEST(an_unreadable_row_is_replaced_while_its_indexes_stay_in_service) /* TB2 */
         direct_tick(&machine, LOCKSTEP_TICK);
     } while (items_have_work());
 
-    /* The verifications name the other row, and the old entries take no space. */
+    /* The verifications name the other row, and the old entries are gone. Two rows have no tag. */
     while (items_report()->totals.dead_letters > 0) {
         struct pb_list_dead_letters_response list;
         struct pb_dead_letter letter;
@@ -397,7 +414,40 @@ TEST(an_unreadable_row_is_replaced_while_its_indexes_stay_in_service) /* TB2 */
         ck_assert(is_found && slice_is(letter.why, "item/0008 is not a valid row"));
         (void)direct_method(&machine, KIND_DROP_DEAD_LETTER, &(struct pb_drop_dead_letter_request){.id = letter.id});
     }
-    ck_assert_uint_le(items_report()->totals.bytes, bytes + 100);
+    ck_assert_uint_eq(managed_rows_count(machine.machine, MANAGED_ROW_ENTRY), 3 * LARGE - 2);
+}
+
+/* Such a runtime would rebuild an index in any other phase, and accept duplicates meanwhile. */
+TEST(a_runtime_of_0_6_sees_a_verification_in_place_of_a_sweep)
+{
+    items_upgrade(CODE);
+    ck_assert(PUT(1, .code = 1, .is_unreadable = true) == 0 && DELETE(1) == 0);
+
+    uint64_t phase;
+    const struct managed *managed = machine.machine;
+    ck_assert(system_row_read(&managed->background, MANAGED_ROW_INDEX, slice_of("item.code"), &phase, sizeof phase));
+    ck_assert(managed->tables.has_sweep && phase == 2);
+
+    (void)items_settle();
+    ck_assert_uint_eq(managed_rows_count(managed, MANAGED_ROW_INDEX_REPAIR), 0);
+}
+
+static int convert_in_two_passes(struct lockstep_state *state)
+{
+    lockstep_put(state, lockstep_text("item/0000"), lockstep_text("the format of another version"));
+    return repair_first_row(state);
+}
+
+TEST(convert_may_pass_through_another_format_in_a_table_without_an_index)
+{
+    conversion = convert_in_two_passes;
+    machine.written_by = "0";
+    size_t bytes;
+    uint8_t *snapshot = direct_snapshot(&machine, &bytes);
+    ck_assert_int_eq(direct_restore(&machine, snapshot, bytes, SIZE_MAX), 0);
+    free(snapshot);
+
+    ck_assert(items_read_index(NULL) == 0 && reading.count == 1);
 }
 
 TEST(surplus_entries_are_swept_while_the_index_stays_readable) /* TB2, TB3 */

@@ -124,9 +124,9 @@ static void delete_and_insert_all(struct lockstep_state *state, unsigned id)
 {
     (void)id;
     for (unsigned other = 1; other <= 3; other++) {
-        const int rank = model[other].rank;
+        const struct item old = model[other];
         set(state, other, (struct item){0});
-        set_rank(state, other, rank + 15);
+        set_rank(state, other, old.rank + 15);
     }
 }
 
@@ -205,6 +205,52 @@ TEST(each_copy_of_an_open_scan_finds_all_rows)
 
     ck_assert_int_eq(direct_say(&machine, "twice"), 0);
     ck_assert_str_eq(loop.found, "1 2 3 1 2 3 ");
+}
+
+static int run_pages(struct lockstep_state *state)
+{
+    struct lockstep_bytes token = lockstep_text("");
+    do {
+        struct lockstep_scan page = {.table = &version.items, .index = &by_group, .page_token = token};
+        if (!lockstep_scan_next(state, &page)) break;
+
+        token = lockstep_scan_token(state, &page);
+        text_append(loop.found, sizeof loop.found, "%u ", items_id(state, &page));
+        raise_rank(state, items_id(state, &page));
+    } while (token.count > 0 && loop.visits++ < 10);
+    return 0;
+}
+
+TEST(the_pages_of_one_call_count_as_one_scan)
+{
+    three_rows();
+    loop = (struct loop){0};
+    action = run_pages;
+
+    ck_assert_int_eq(direct_say(&machine, "pages"), 0);
+    ck_assert_str_eq(loop.found, "1 2 3 ");
+}
+
+static int run_work_list(struct lockstep_state *state)
+{
+    ck_assert(lockstep_scan_open(state, &loop.scan));
+    for (struct lockstep_scan first; first = loop.scan, lockstep_scan_next(state, &first); loop.visits++) {
+        const unsigned id = items_id(state, &first);
+        set(state, id, (struct item){0});
+        if (id + 1 < IDS) set_rank(state, id + 1, 0);
+    }
+    return 0;
+}
+
+TEST(each_further_loop_over_an_open_scan_begins_anew)
+{
+    items_upgrade(GROUP);
+    ck_assert_int_eq(PUT(0, .rank = 0), 0);
+    loop = (struct loop){.scan = {.table = &version.items, .index = &by_group}};
+    action = run_work_list;
+
+    ck_assert_int_eq(direct_say(&machine, "work"), 0);
+    ck_assert_uint_eq(loop.visits, IDS);
 }
 
 static void move_to_last_group(struct lockstep_state *state, unsigned id)

@@ -191,11 +191,10 @@ static void model_loop_write(struct lockstep_state *state, unsigned id)
     loop.is_written[id] = true;
 }
 
-/* The loop stops writing at some row, and the count there must equal the number of the remaining rows. */
+/* Some loops continue in pages. */
 static int model_run_loop(struct lockstep_state *state)
 {
     struct lockstep_scan scan = loop.drawn.scan;
-    uint64_t left = UINT64_MAX;
     unsigned places[TAGS];
 
     while (lockstep_scan_next(state, &scan)) {
@@ -204,16 +203,13 @@ static int model_run_loop(struct lockstep_state *state)
         ck_assert(model[id].is_unreadable || model_places(&loop.drawn, id, &model[id], places) > 0);
         loop.visits[id]++;
 
-        if (left != UINT64_MAX) {
-            ck_assert_uint_gt(left--, 0);
-            continue;
-        }
-
+        const struct lockstep_bytes token = roll(8) == 0 ? lockstep_scan_token(state, &scan) : lockstep_text("");
         for (unsigned i = roll(3); i > 0; i--) model_loop_write(state, roll(2) == 0 ? id : roll(ROWS));
-        if (roll(20) == 0) left = lockstep_scan_count(state, &scan);
-    }
+        if (token.count == 0) continue;
 
-    ck_assert(left == 0 || left == UINT64_MAX);
+        scan = loop.drawn.scan;
+        scan.page_token = token;
+    }
     return 0;
 }
 

@@ -184,12 +184,8 @@ static const struct lockstep_schema schema = {.size = sizeof schema, .tables = {
 
 static struct direct machine;
 static struct lockstep_scan wanted_scan;
+static bool is_listing; /* commands do what queries do */
 static char next_token[TOKEN_CAPACITY];
-
-static int staff_add(struct lockstep_state *state, struct lockstep_bytes id)
-{
-    return lockstep_table_put(state, &staff, id, lockstep_text(""), NULL) ? 0 : 1;
-}
 
 /* A page has one row, whose id is the reply. */
 static int staff_list(struct lockstep_state *state, struct lockstep_bytes token)
@@ -203,6 +199,12 @@ static int staff_list(struct lockstep_state *state, struct lockstep_bytes token)
     return lockstep_reply(state, scan.id);
 }
 
+static int staff_add(struct lockstep_state *state, struct lockstep_bytes id)
+{
+    if (is_listing) return staff_list(state, id);
+    return lockstep_table_put(state, &staff, id, lockstep_text(""), NULL) ? 0 : 1;
+}
+
 static void staff_open(void)
 {
     static const struct lockstep_managed definition = {.size = sizeof definition,
@@ -214,6 +216,7 @@ static void staff_open(void)
     static struct lockstep_machine table;
     table = managed_machine(&definition);
     direct_open(&machine, &table);
+    is_listing = false;
 
     wanted_scan = (struct lockstep_scan){0};
     ck_assert_int_eq(direct_say(&machine, "tax-111"), 0);
@@ -295,12 +298,25 @@ TEST(a_token_of_release_0_6_continues_its_own_scan_with_an_encrypted_one)
     ck_assert_int_eq(direct_ask(&machine, after_first), LOCKSTEP_GRPC_INVALID_ARGUMENT);
 }
 
+static const char after_72_letters[] =
+    "2498655dc25e93c66161616161616161616161616161616161616161616161616161616161616161"
+    "61616161616161616161616161616161616161616161616161616161616161616161616161616161";
+
+/* The token is that of the row "aaa...", which does not exist. */
+TEST(a_query_takes_a_token_of_release_0_6_only_for_a_key_that_exists)
+{
+    ck_assert_int_eq(direct_ask(&machine, after_72_letters), LOCKSTEP_GRPC_INVALID_ARGUMENT);
+
+    is_listing = true;
+    ck_assert_int_eq(direct_say(&machine, after_72_letters), 0);
+    ck_assert_str_eq((const char *)machine.reply, "tax-111");
+}
+
 TEST(a_token_of_release_0_6_is_valid_although_it_has_the_length_of_an_encrypted_one)
 {
-    static const char after_72_letters[] =
-        "2498655dc25e93c66161616161616161616161616161616161616161616161616161616161616161"
-        "61616161616161616161616161616161616161616161616161616161616161616161616161616161";
     ck_assert_uint_eq(strlen(after_72_letters), 160);
+    char id[73] = "";
+    ck_assert_int_eq(direct_say(&machine, memset(id, 'a', sizeof id - 1)), 0);
     expect_next_row(after_72_letters, "tax-111");
 }
 

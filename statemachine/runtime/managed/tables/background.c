@@ -32,7 +32,7 @@ struct pb_dead_letter indexes_describe_dead_letter(struct background *b, struct 
     return letter;
 }
 
-static void index_stop(struct managed *managed, const struct index *index, const char *why)
+static void index_stop(struct managed *managed, const struct index *index, int code, const char *why)
 {
     const struct pb_dead_letter letter = {
         .message = {.kind = slice_of("answer"), .timer = slice_of(index_name(index)), .code = LOCKSTEP_MALFORMED},
@@ -44,6 +44,7 @@ static void index_stop(struct managed *managed, const struct index *index, const
     dead_letters_keep(&managed->background, slice_between(managed->written, end), managed->command->position);
 
     struct index_record record = catalog_load(managed, index);
+    if (code == LOCKSTEP_GRPC_ALREADY_EXISTS) record.state.flaws |= INDEX_HAS_DUPLICATES;
     record.state.dead_letter = managed->counts.last_dead_letter;
     catalog_store(managed, index, &record);
 }
@@ -171,7 +172,7 @@ static void index_advance(struct managed *managed, const struct index *index)
         record.state.waits_since_ns = managed->time_ns;
         catalog_store(managed, index, &record);
     } else if (result > 0) {
-        index_stop(managed, index, why);
+        index_stop(managed, index, result, why);
     } else if (result == 0 && is_verified && why[0] != 0) {
         char line[WHY_BYTES];
         reason_format(line, "the index %s differs from its rows, and is repaired", index_name(index));
@@ -191,7 +192,8 @@ void indexes_do_work(struct background *b, bool is_blamed)
 
     managed->tables.tick = (struct tick_share){.has_stepped = true};
     if (is_blamed)
-        index_stop(managed, &index, "this index broke the machine; see `lockstep machine skip --list`");
+        index_stop(managed, &index, LOCKSTEP_FAULTED,
+                   "this index broke the machine; see `lockstep machine skip --list`");
     else
         index_advance(managed, &index);
     indexes_schedule(managed);

@@ -2,7 +2,11 @@
 /* catalog.c - stores the phase of each index, and which build has adopted the indexes last.
  *
  *   an index    a system row of the type MANAGED_ROW_INDEX, named TABLE.INDEX: struct index_state, and the cursor
+ *   its repair  if it has a flaw, a row of the type MANAGED_ROW_INDEX_REPAIR with the same name: struct index_repair
  *   the writer  the pair "writer" in the keyspace MANAGED_NOTES: a number that stands for a build of the plugin
+ *
+ * The repair is a row of its own for the sake of a rollback. A runtime of 0.6 would rebuild an index whose state it does
+ * not know, and accept duplicates meanwhile. It sees a verification instead, and its dry run finds the flaw.
  *
  * The writer is outside the state's hash, so that two builds that behave alike have equal hashes.
  *
@@ -10,6 +14,11 @@
 #include "statemachine/runtime/managed/tables/internal.h"
 
 #define WRITER_KEY lockstep_text("writer")
+
+struct index_repair {
+    enum index_phase phase; /* the index's own row has INDEX_VERIFYING in place of INDEX_SWEEPING */
+    enum index_flaws flaws;
+};
 
 struct index_record catalog_load(const struct managed *managed, const struct index *index)
 {
@@ -21,14 +30,38 @@ struct index_record catalog_load(const struct managed *managed, const struct ind
 
     memcpy(&record.state, row.record.data, sizeof record.state);
     record.cursor = bytes_after(bytes_of_slice(row.record), sizeof record.state);
+    if (record.state.phase != INDEX_BUILDING && record.state.phase != INDEX_VERIFYING) return record;
+
+    /* A runtime of 0.6 may have changed the phase, and left the repair as it was. */
+    struct index_repair repair;
+    (void)system_row_read(&managed->background, MANAGED_ROW_INDEX_REPAIR, slice_of(index_name(index)), &repair,
+                          sizeof repair);
+    record.state.flaws = repair.flaws;
+    if (record.state.phase == INDEX_VERIFYING && repair.phase == INDEX_SWEEPING) record.state.phase = INDEX_SWEEPING;
     return record;
+}
+
+bool catalog_has(const struct managed *managed, const struct index *index)
+{
+    struct system_row row;
+    return managed_rows_find(&managed->background, MANAGED_ROW_INDEX, slice_of(index_name(index)), &row);
 }
 
 void catalog_store(struct managed *managed, const struct index *index, const struct index_record *record)
 {
-    managed_rows_write(&managed->background, MANAGED_ROW_INDEX, slice_of(index_name(index)),
-                       slice_of_bytes(&record->state, sizeof record->state), slice_of_pair_bytes(record->cursor),
-                       NEVER);
+    const struct slice name = slice_of(index_name(index));
+    const struct index_repair repair = {record->state.phase, record->state.flaws};
+
+    struct index_state state = record->state;
+    state.flaws = 0;
+    if (state.phase == INDEX_SWEEPING) state.phase = INDEX_VERIFYING;
+    managed_rows_write(&managed->background, MANAGED_ROW_INDEX, name, slice_of_bytes(&state, sizeof state),
+                       slice_of_pair_bytes(record->cursor), NEVER);
+
+    if (repair.flaws != 0)
+        system_row_write(&managed->background, MANAGED_ROW_INDEX_REPAIR, name, &repair, sizeof repair);
+    else
+        system_row_remove(&managed->background, MANAGED_ROW_INDEX_REPAIR, name);
 }
 
 void catalog_begin_phase(struct managed *managed, const struct index *index, enum index_phase phase,

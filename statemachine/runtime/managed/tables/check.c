@@ -16,7 +16,7 @@ struct checked_table {
     const struct lockstep_table_spec *table;
     size_t index_count;
     struct index indexes[LOCKSTEP_INDEXES_MAX];
-    bool is_readable[LOCKSTEP_INDEXES_MAX];
+    struct index_state states[LOCKSTEP_INDEXES_MAX];
 };
 
 struct check_step {
@@ -34,7 +34,7 @@ static void check_load_table(const struct check_step *step, struct checked_table
 
     for (size_t i = 0; i < ret->index_count; i++) {
         ret->indexes[i] = index_of(ret->table, ret->table->indexes[i]);
-        ret->is_readable[i] = index_is_complete(step->managed, &ret->indexes[i]);
+        ret->states[i] = catalog_load(step->managed, &ret->indexes[i]).state;
     }
 }
 
@@ -47,6 +47,22 @@ static void check_count_unreadable(const struct check_step *step, struct lockste
     if (engine->unreadable_rows++ == 0) memcpy(engine->first_unreadable, step->why, sizeof step->why);
 }
 
+static bool check_entries(struct check_step *step, const struct checked_table *checked, size_t number,
+                          const struct decoded_row *row)
+{
+    struct managed *managed = step->managed;
+    const struct index *index = &checked->indexes[number];
+    const struct index_state *state = &checked->states[number];
+    if (!index_is_readable(state)) return entries_compute(managed, index, row, &managed->tables.after, step->why) == 0;
+
+    const enum entries_result result =
+        entries_verify(managed, index, row, &step->pass->entry_counts[number], step->why);
+    if (result != ENTRIES_DUPLICATE) return result == ENTRIES_CORRECT;
+
+    /* Duplicates that were reported before this upgrade must not prevent it, because it may be an urgent rollback. */
+    return step->is_dry_run && (state->flaws & INDEX_HAS_DUPLICATES) != 0;
+}
+
 static bool check_row(struct check_step *step, const struct checked_table *checked, struct lockstep_range pair)
 {
     struct managed *managed = step->managed;
@@ -55,18 +71,17 @@ static bool check_row(struct check_step *step, const struct checked_table *check
 
     bool is_correct = row_is_valid(&row, step->why);
     if (!is_correct && step->is_dry_run) {
+        /* The new index would lack this row, and a unique one would give its key to another. */
+        if ((managed->tables.newly_indexed & schema_table_bit(managed->tables.schema, checked->table)) != 0) {
+            text_append(step->why, sizeof step->why, "; an upgrade that adds an index needs every row of its table");
+            return false;
+        }
+
         check_count_unreadable(step, row.key);
         return true;
     }
 
-    for (size_t i = 0; i < checked->index_count && is_correct; i++) {
-        const struct index *index = &checked->indexes[i];
-        if (checked->is_readable[i])
-            is_correct =
-                entries_verify(managed, index, &row, &step->pass->entry_counts[i], step->why) == ENTRIES_CORRECT;
-        else
-            is_correct = entries_compute(managed, index, &row, &managed->tables.after, step->why) == 0;
-    }
+    for (size_t i = 0; i < checked->index_count && is_correct; i++) is_correct = check_entries(step, checked, i, &row);
 
     row_release(&row);
     managed_call_progresses(&managed->call);
@@ -96,8 +111,8 @@ static bool check_table(struct check_step *step)
 
     for (size_t i = 0; i < checked.index_count; i++) {
         const struct index *index = &checked.indexes[i];
-        const bool may_have_more = pass->has_unreadable_row || index_is_swept(step->managed, index);
-        if (!checked.is_readable[i] || may_have_more) continue;
+        const bool may_have_more = pass->has_unreadable_row || checked.states[i].phase == INDEX_SWEEPING;
+        if (!index_is_readable(&checked.states[i]) || may_have_more) continue;
         if (!entries_verify_count(step->managed, index, pass->entry_counts[i], step->why)) return false;
     }
 

@@ -236,10 +236,11 @@ enum entries_result entries_verify(struct managed *managed, const struct index *
                           bytes_show(row->key).text);
             return ENTRIES_MISSING;
         }
-        if (entry_has_duplicate(managed, index, list->entries[i], row, why)) return ENTRIES_DUPLICATE;
     }
 
     *count += list->count;
+    for (size_t i = 0; i < list->count; i++)
+        if (entry_has_duplicate(managed, index, list->entries[i], row, why)) return ENTRIES_DUPLICATE;
     return ENTRIES_CORRECT;
 }
 

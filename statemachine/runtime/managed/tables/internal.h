@@ -74,15 +74,14 @@ struct lockstep_bytes table_type(const struct lockstep_table_spec *table);
 
 /* --- catalog.c --- */
 
-/* These numbers are part of the state. A runtime that does not know a phase rebuilds the index. */
+/* These numbers are part of the state. */
 enum index_phase : uint32_t { INDEX_CLEARING, INDEX_BUILDING, INDEX_VERIFYING, INDEX_READY, INDEX_SWEEPING };
 
-/* What is wrong with an index that is not ready. Only a complete verification, or clearing the index, ends a flaw. A
- * runtime of 0.6 takes a flaw for an unknown phase. */
+/* What is wrong with an index that is not ready. Only a complete verification, or clearing the index, ends a flaw. */
 enum index_flaws : uint32_t {
-    INDEX_HAS_DUPLICATES = 1,    /* the build of a unique index has passed a duplicate */
-    INDEX_HAS_GAPS = 2,          /* it has passed an invalid row, which therefore has no entries */
-    INDEX_HAS_STALE_ENTRIES = 4, /* an invalid row was replaced or deleted, and may have left its entries */
+    INDEX_HAS_DUPLICATES = 1,    /* two rows have had one key since before the index was unique */
+    INDEX_HAS_GAPS = 2,          /* the build has passed an invalid row, which therefore has no entries */
+    INDEX_HAS_STALE_ENTRIES = 4, /* such as those of an invalid row that was replaced or deleted */
 };
 
 struct index_state {
@@ -106,6 +105,7 @@ struct index_record {
 
 /* An index without a row counts as clearing. */
 struct index_record catalog_load(const struct managed *managed, const struct index *index);
+bool catalog_has(const struct managed *managed, const struct index *index);
 void catalog_store(struct managed *managed, const struct index *index, const struct index_record *record);
 void catalog_begin_phase(struct managed *managed, const struct index *index, enum index_phase phase,
                          enum index_flaws flaws);
@@ -211,20 +211,13 @@ struct lockstep_bytes table_scan_token(struct lockstep_state *state, struct lock
 struct own_writes {
     const struct lockstep_table_spec *table; /* the schema's own */
     const struct lockstep_index_spec *index; /* likewise; NULL = the scan goes by id */
-    /* Places in the call's list of changes; NULL = the call cannot write. */
-    const struct row_change *const *began, *const *unread;
-    struct row_visits *slots; /* a hash table, by id */
+    const struct row_change *const *unread;  /* in the call's list of changes; NULL = the call cannot write */
+    struct row_visits *slots;                /* a hash table, by id */
     size_t capacity, count;
 };
 
 struct own_writes own_writes_begin(struct managed *managed, const struct lockstep_table_spec *table,
                                    const struct lockstep_index_spec *index);
-
-/* The same scan before its first row. */
-static inline struct own_writes own_writes_restart(const struct own_writes *writes)
-{
-    return (struct own_writes){writes->table, writes->index, writes->began, writes->began, NULL, 0, 0};
-}
 
 /* Whether the call has begun a scan of this table, so that its changes must be recorded. */
 static inline bool own_writes_matter(const struct managed *managed, const struct lockstep_table_spec *table)
@@ -246,16 +239,14 @@ void own_writes_read(struct managed *managed, struct own_writes *writes, const s
 /* The scan has reached a key of this row. Returns whether it must pass over that key. */
 bool own_writes_hide(struct managed *managed, struct own_writes *writes, struct lockstep_bytes id);
 
-/* A copy that can advance independently. */
-struct own_writes own_writes_copy(struct managed *managed, const struct own_writes *writes);
-
 /* --- tokens.c. The results lie in the scratch memory of the open call. --- */
 
 /* The token that continues after position->key, followed by a zero byte. Empty if memory has run out. */
 struct lockstep_bytes token_write(struct lockstep_state *state, const struct lockstep_range *position);
 
 /* Set position->key from a token. Returns false if the token is invalid, or has another prefix or direction. */
-bool token_read(struct lockstep_state *state, struct lockstep_bytes token, struct lockstep_range *position);
+bool token_read(struct lockstep_state *state, struct lockstep_bytes token, enum managed_keyspace keyspace,
+                struct lockstep_range *position);
 
 /* --- steps.c --- */
 

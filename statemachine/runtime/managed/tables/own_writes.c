@@ -40,13 +40,13 @@ struct own_writes own_writes_begin(struct managed *managed, const struct lockste
     if (!managed->call.may_change) return (struct own_writes){.table = table, .index = index};
 
     if (managed->call.scanned_tables == 0) {
+        engine->page_ends = NULL;
         engine->first_change = NULL;
         engine->next_change = &engine->first_change;
     }
 
     managed->call.scanned_tables |= schema_table_bit(engine->schema, table);
-    return (struct own_writes){
-        .table = table, .index = index, .began = engine->next_change, .unread = engine->next_change};
+    return (struct own_writes){.table = table, .index = index, .unread = engine->next_change};
 }
 
 void own_writes_record(struct managed *managed, const struct lockstep_table_spec *table,
@@ -173,11 +173,4 @@ bool own_writes_hide(struct managed *managed, struct own_writes *writes, struct 
 
     slot->left--;
     return false;
-}
-
-struct own_writes own_writes_copy(struct managed *managed, const struct own_writes *writes)
-{
-    struct own_writes copy = *writes;
-    if (copy.count > 0) (void)visits_resize(managed, &copy, copy.capacity);
-    return copy;
 }

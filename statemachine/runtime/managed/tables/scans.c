@@ -24,7 +24,8 @@ static struct lockstep_bytes scan_join(struct lockstep_state *state, struct lock
 /* The engine's own part of a scan. A wrapper keeps only scan->position between two rows, so this lies in scratch memory,
  * and position.prefix points to its last member. */
 struct scan_state {
-    struct own_writes writes;
+    struct own_writes *writes; /* `own`, or those of an earlier page */
+    struct own_writes own;
     bool has_started;
     uint8_t prefix[];
 };
@@ -41,9 +42,40 @@ static struct lockstep_bytes scan_state_make(struct managed *managed, struct own
     struct scan_state *made = tables_scratch(managed, sizeof *made + head.count + tail.count);
     if (made == NULL) return lockstep_text("");
 
-    *made = (struct scan_state){.writes = writes};
+    *made = (struct scan_state){.writes = &made->own, .own = writes};
     (void)copy_bytes(copy_bytes(made->prefix, head.at, head.count), tail.at, tail.count);
     return (struct lockstep_bytes){made->prefix, head.count + tail.count};
+}
+
+/* Where a scan was when its call took a token. */
+struct page_end {
+    const struct page_end *older;
+    struct lockstep_range position;
+    struct own_writes *writes;
+};
+
+/* The pages that one call reads count as one scan, or a loop over them would meet the rows that it has moved. */
+static void scan_continue_page(const struct managed *managed, const struct lockstep_scan *scan)
+{
+    const struct lockstep_range *position = &scan->position;
+
+    for (const struct page_end *end = managed->tables.page_ends; end != NULL; end = end->older) {
+        if (end->position.reverse != position->reverse || entries_compare(&end->position.key, &position->key) != 0 ||
+            entries_compare(&end->position.prefix, &position->prefix) != 0)
+            continue;
+
+        scan_state_of(scan)->writes = end->writes;
+        return;
+    }
+}
+
+static void scan_end_page(struct managed *managed, const struct lockstep_scan *scan)
+{
+    struct page_end *end = tables_scratch(managed, sizeof *end);
+    if (end == NULL) return;
+
+    *end = (struct page_end){managed->tables.page_ends, scan->position, scan_state_of(scan)->writes};
+    managed->tables.page_ends = end;
 }
 
 /* --- opening --- */
@@ -131,36 +163,36 @@ bool table_scan_open(struct lockstep_state *state, struct lockstep_scan *scan)
                                       .reverse = scan->reverse};
     if (scan->to.count > 0) position.to = scan_join(state, all.prefix, scan->to);
 
-    if (scan->page_token.count > 0 && !token_read(state, scan->page_token, &position))
+    if (scan->page_token.count > 0 && !token_read(state, scan->page_token, scan_keyspace(scan), &position))
         managed_call_refuse(call, LOCKSTEP_GRPC_INVALID_ARGUMENT,
                             "the page token is invalid, or belongs to another request");
     if (call->failure != 0) return false;
 
     scan->position = position;
+    if (writes.unread != NULL && position.key.count > 0) scan_continue_page(managed, scan);
     return true;
 }
 
 /* --- reading --- */
 
 /* Prepare to advance, and return false if the call has failed. A wrapper may copy an open scan for each loop over it.
- * Each copy then gets a state of its own at its first row. */
+ * Each further copy is a new scan from its first row on. */
 static bool scan_resume(struct managed *managed, struct lockstep_scan *scan)
 {
     if (!table_scan_open(&managed->call.interface, scan)) return false;
 
     const struct scan_state *shared = scan_state_of(scan);
-    if (shared->writes.unread == NULL) return true;
+    if (shared->own.unread == NULL) return true;
 
     if (scan->position.value.at == NULL && shared->has_started) {
-        const struct lockstep_bytes prefix =
-            scan_state_make(managed, own_writes_restart(&shared->writes), scan->position.prefix, lockstep_text(""));
+        const struct own_writes writes = own_writes_begin(managed, shared->own.table, shared->own.index);
+        const struct lockstep_bytes prefix = scan_state_make(managed, writes, scan->position.prefix, lockstep_text(""));
         if (managed->call.failure != 0) return false;
         scan->position.prefix = prefix;
     }
 
-    struct scan_state *own = scan_state_of(scan);
-    own->has_started = true;
-    own_writes_read(managed, &own->writes, &scan->position);
+    scan_state_of(scan)->has_started = true;
+    own_writes_read(managed, scan_state_of(scan)->writes, &scan->position);
     return managed->call.failure == 0;
 }
 
@@ -198,7 +230,7 @@ bool table_scan_next(struct lockstep_state *state, struct lockstep_scan *scan)
     struct managed *managed = managed_of_state(state);
     if (!scan_resume(managed, scan)) return false;
 
-    struct own_writes *writes = &scan_state_of(scan)->writes;
+    struct own_writes *writes = scan_state_of(scan)->writes;
     while (scan_advance(managed, writes, &scan->position, &scan->id)) {
         if (scan->index == NULL) scan->row = scan->position.value;
 
@@ -211,31 +243,30 @@ bool table_scan_next(struct lockstep_state *state, struct lockstep_scan *scan)
 uint64_t table_scan_count(struct lockstep_state *state, struct lockstep_scan *scan)
 {
     struct managed *managed = managed_of_state(state);
-    if (!scan_resume(managed, scan)) return 0;
+    if (!table_scan_open(state, scan)) return 0;
 
     struct index index;
-    const struct own_writes *writes = &scan_state_of(scan)->writes;
-    if (writes->count == 0 && !scan_may_be_stale(managed, writes, &index))
+    if (!scan_may_be_stale(managed, scan_state_of(scan)->writes, &index))
         return managed->call.map->count(managed->call.map, scan_keyspace(scan), &scan->position);
 
-    /* Some keys do not count, so each must be visited. */
-    struct own_writes rest = own_writes_copy(managed, writes);
-    struct lockstep_range position = scan->position;
-    struct lockstep_bytes id;
     uint64_t count = 0;
-    while (scan_advance(managed, &rest, &position, &id)) count++;
+    for (struct lockstep_range rest = scan->position; managed_call_next(&managed->call, MANAGED_ROWS, &rest);)
+        count += entry_is_stale(managed, &index, &rest) ? 0 : 1;
     return count;
 }
 
-/* The next page is another call, which finds the rows that this one hides. */
+/* The next page may be read by another call, which finds the rows that this one hides. */
 struct lockstep_bytes table_scan_token(struct lockstep_state *state, struct lockstep_scan *scan)
 {
     struct managed *managed = managed_of_state(state);
     struct lockstep_map *map = managed->call.map;
     if (!table_scan_open(state, scan) || scan->position.key.count == 0) return lockstep_text("");
 
+    const struct own_writes *writes = scan_state_of(scan)->writes;
+    if (writes->unread != NULL) scan_end_page(managed, scan);
+
     struct index index;
-    const bool may_be_stale = scan_may_be_stale(managed, &scan_state_of(scan)->writes, &index);
+    const bool may_be_stale = scan_may_be_stale(managed, writes, &index);
     for (struct lockstep_range following = scan->position; map->next(map, scan_keyspace(scan), &following);)
         if (!may_be_stale || !entry_is_stale(managed, &index, &following)) return token_write(state, &scan->position);
     return lockstep_text("");

@@ -155,7 +155,10 @@ static void index_verify(struct index_run *run)
     if (walk != WALK_IS_COMPLETE) return;
 
     const bool is_exact = entries_verify_count(run->managed, run->index, run->record.state.expected_entries, run->why);
-    catalog_begin_phase(run->managed, run->index, is_exact ? INDEX_READY : INDEX_SWEEPING, 0);
+    if (is_exact)
+        catalog_begin_phase(run->managed, run->index, INDEX_READY, 0);
+    else
+        catalog_begin_phase(run->managed, run->index, INDEX_SWEEPING, INDEX_HAS_STALE_ENTRIES);
 }
 
 /* Remove the entries that match no row. A verification may have been interrupted for this, so one follows. */

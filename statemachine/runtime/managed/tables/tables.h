@@ -10,6 +10,7 @@
 #include "statemachine/runtime/background/background.h"
 
 struct managed;
+struct page_end;
 struct row_change;
 
 /* The entries of one row in one index: sorted, and each only once. */
@@ -51,6 +52,7 @@ struct table_engine {
 
     /* The open call, if call.scanned_tables is not 0. */
     const struct row_change *first_change, **next_change; /* the list of its changes, and the end of that list */
+    const struct page_end *page_ends;                     /* of the tokens that it has made, the newest first */
     bool has_reported_hidden_row;                         /* in any call so far */
 
     struct entry_list before, after, probe;
@@ -62,6 +64,7 @@ struct table_engine {
 
     /* For the dry run. */
     char finding[WHY_BYTES]; /* what the steps during the upgrade have found; "" = nothing */
+    uint64_t newly_indexed;  /* a bit for each table to which the upgrade adds an index */
     struct table_pass pass;
     uint64_t unreadable_rows, unreadable_keys_hash;
     char first_unreadable[WHY_BYTES];
@@ -86,11 +89,17 @@ void table_engine_close(struct managed *managed);
 /* What a snapshot must store, so that a restore notices changes by a runtime without indexes. */
 uint64_t indexes_seal(const struct managed *managed);
 
-enum index_seal { SEAL_INTACT, SEAL_BROKEN, SEAL_ABSENT };
+/* What a restore knows about the writer of the state. */
+enum index_origin {
+    ORIGIN_RESTART,     /* the same version, according to the node */
+    ORIGIN_SEALED,      /* some build that maintains indexes */
+    ORIGIN_BROKEN_SEAL, /* a runtime without indexes, which has changed pairs */
+    ORIGIN_UNSEALED,    /* an older runtime, during a search for work that crashes */
+};
 
 /* Adapt the catalog to the schema, unless this build has written the state. Returns whether it has done so, in which
  * case indexes_settle() must follow. convert() may run in between. */
-bool indexes_adopt(struct managed *managed, enum index_seal seal);
+bool indexes_adopt(struct managed *managed, enum index_origin origin);
 
 /* Make the first steps of each index, which is all that a small table needs. Returns 0, or a negative fault. */
 int indexes_settle(struct managed *managed);

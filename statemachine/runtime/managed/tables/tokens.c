@@ -6,7 +6,7 @@
  * cluster's secret, which all replicas share, and which outlives upgrades and restores.
  *
  * Release 0.6 wrote a checksum and the plain rest. Such tokens may be stored in timers and rows, so they are still
- * read. Anybody can compute one, but whatever the rest is, the scan stays within its prefix and its bounds. The formats
+ * read. Anybody can compute one, so a query takes it only if its key exists. A scan never leaves its bounds. The formats
  * need no marker: a token passes the other format's check as rarely as random digits do.
  *
  * Thread: the state machine thread. Rule: TB2 complete-or-rejected. */
@@ -102,9 +102,14 @@ static bool token_read_plain(struct lockstep_state *state, struct lockstep_bytes
     return little_get64(message) == XXH3_64bits_withSeed(position->key.at, position->key.count, seed);
 }
 
-bool token_read(struct lockstep_state *state, struct lockstep_bytes token, struct lockstep_range *position)
+bool token_read(struct lockstep_state *state, struct lockstep_bytes token, enum managed_keyspace keyspace,
+                struct lockstep_range *position)
 {
     if (token.count / 2 > TOKEN_BYTES_MAX) return false;
+    if (token_read_encrypted(state, token, position)) return true;
+    if (!token_read_plain(state, token, position)) return false;
 
-    return token_read_encrypted(state, token, position) || token_read_plain(state, token, position);
+    /* If a query began at any key of its client's choice, that client could find each row's key by bisection. */
+    const struct managed_call *call = &managed_of_state(state)->call;
+    return call->may_change || call->map->get(call->map, keyspace, position->key).at != NULL;
 }

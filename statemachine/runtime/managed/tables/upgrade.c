@@ -55,32 +55,39 @@ static void index_adopt(struct managed *managed, const struct index *index, bool
         dead_letter_remove_copies(&managed->background, &letter, letter.head.copies);
 
     /* This build may be able to read the rows that the previous one could not, and so could not index or sweep. */
-    if (!is_maintained || index->spec == NULL || !index_is_readable(&state) || (state.flaws & INDEX_HAS_GAPS) != 0)
+    if (!is_maintained || index->spec == NULL || !index_is_readable(&state) || (state.flaws & INDEX_HAS_GAPS) != 0) {
         catalog_begin_phase(managed, index, INDEX_CLEARING, 0);
-    else if (state.phase == INDEX_SWEEPING || (state.flaws & INDEX_HAS_STALE_ENTRIES) != 0)
-        catalog_begin_phase(managed, index, INDEX_SWEEPING, INDEX_HAS_STALE_ENTRIES);
-    else
-        catalog_begin_phase(managed, index, INDEX_VERIFYING, 0);
+        return;
+    }
+
+    const enum index_flaws flaws = state.flaws & (index->spec->is_unique ? ~0U : ~(uint32_t)INDEX_HAS_DUPLICATES);
+    catalog_begin_phase(managed, index, (flaws & INDEX_HAS_STALE_ENTRIES) != 0 ? INDEX_SWEEPING : INDEX_VERIFYING,
+                        flaws);
 }
 
-bool indexes_adopt(struct managed *managed, enum index_seal seal)
+bool indexes_adopt(struct managed *managed, enum index_origin origin)
 {
     struct table_engine *engine = &managed->tables;
     engine->finding[0] = 0;
+    engine->newly_indexed = 0;
+    if (origin == ORIGIN_RESTART) return false;
     if (!engine->has_indexes && managed_rows_count(managed, MANAGED_ROW_INDEX) == 0) return false;
 
     const uint64_t writer = writer_of(managed);
-    if (seal == SEAL_INTACT && catalog_load_writer(managed) == writer) return false;
+    if (origin == ORIGIN_SEALED && catalog_load_writer(managed) == writer) return false;
 
     /* Without a seal, the indexes stay in service. The dry run and the verification compare them with the rows. */
-    for (struct index index = {0}; catalog_next(managed, &index);) index_adopt(managed, &index, seal != SEAL_BROKEN);
+    for (struct index index = {0}; catalog_next(managed, &index);)
+        index_adopt(managed, &index, origin != ORIGIN_BROKEN_SEAL);
 
     for (size_t i = 0; i < engine->table_count; i++) {
         const struct lockstep_table_spec *table = engine->schema->tables[i];
         for (size_t k = 0; k < table_index_count(table); k++) {
             const struct index index = index_of(table, table->indexes[k]);
-            if (catalog_load(managed, &index).state.phase == INDEX_CLEARING)
-                catalog_begin_phase(managed, &index, INDEX_CLEARING, 0);
+            if (catalog_has(managed, &index)) continue;
+
+            catalog_begin_phase(managed, &index, INDEX_CLEARING, 0);
+            engine->newly_indexed |= schema_table_bit(engine->schema, table);
         }
     }
 

@@ -161,7 +161,8 @@ static void table_admit_row(struct managed *managed, const struct lockstep_table
     struct decoded_row row;
     row_decode(managed, table, pair, decoded, &row);
 
-    if (row_is_valid(&row, why))
+    /* convert() may pass through the formats of several versions. The dry run checks its result. */
+    if (managed->is_converting || row_is_valid(&row, why))
         table_update_indexes(managed, table, pair.key, &row);
     else
         (void)lockstep_fault(&managed->call.interface, lockstep_text(why));

@@ -511,7 +511,7 @@ static int indexes_on_timer(struct lockstep_state *state, struct lockstep_bytes 
 static int indexes_init(struct lockstep_state *state)
 {
     struct model model = {.state = state};
-    for (uint8_t id = 0; id < IDS; id++) {
+    for (uint8_t id = 0; id < (uint8_t)IDS; id++) {
         const uint8_t key = id % 2 == 0 ? 0 : id;
         (void)model_put(&model, id, (struct item){FORM_PLAIN, id % RANKS, key, key, key, id % (1 << TAGS)});
     }
