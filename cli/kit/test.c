@@ -202,6 +202,9 @@ static void test_record(struct machine_test *test, const struct machine_under_te
     else
         script_draw(&test->script, recorded, &test->patterns, &test->random, length);
 
+    /* Every second random round has no jumps of the kit's own, because they can hide an endless timer. */
+    if (recorded->info.is_managed && round % 4 == 1) script_add_jumps(&test->script);
+
     /* The first round runs the file as it is. */
     if (round > 0 && !test->skips_extremes) script_add_extremes(&test->script, recorded);
 

@@ -405,7 +405,7 @@ static void child_main_do_load(uint8_t *memory)
     if (unwrapped->serve != NULL) self.wrapped.serve = wrap_serve;
     self.wrapped.restore = wrap_restore;
 
-    guard_open(&self.page->report, self.page->setup.poison_seed != 0);
+    guard_open(&self.page->report, self.page->setup.poison_seed != 0, self.page->setup.shifts_positions);
     if (runtime_definition(unwrapped, RUNTIME_MANAGED) != NULL)
         self.wrapped.definition = guard_wrap(runtime_definition(unwrapped, RUNTIME_MANAGED));
 

@@ -90,6 +90,7 @@ struct child_setup {
     uint64_t mix_seed;         /* see `shuffle` of the runtime; may be changed in the page between calls */
     bool delays_messages;      /* the same; may be set in the page between calls */
     bool has_wrong_clock;      /* the state machine's clock_gettime() is far ahead, and runs fast */
+    bool shifts_positions;     /* see guard_open() */
     bool forks_snapshots;      /* snapshot_in_fork has its effect */
     bool is_unwrapped;     /* for a real log: none of the above, no limit of memory, and commands keep their index */
     bool only_describes;   /* no handler will run, so a debugger has nothing to see there */

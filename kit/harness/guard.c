@@ -38,10 +38,11 @@ static struct {
     struct lockstep_service service;
     struct lockstep_method methods[LOCKSTEP_METHODS_MAX];
     struct guard_report *report;
-    bool is_poisoned;
+    bool is_poisoned, shifts_positions;
 
     /* The call. */
     const struct lockstep_state_calls *real; /* the runtime's implementation of state.h */
+    const struct lockstep_command *real_command;
     struct lockstep_state_calls calls;
     struct lockstep_table_calls table_calls;
     bool may_change;      /* false in a query or the invariant */
@@ -248,7 +249,7 @@ static void guard_timer_set(struct lockstep_state *state, struct lockstep_bytes 
     guard.stuck_ticks = now_ns == guard.immediate_at_ns + 1 ? guard.stuck_ticks + 1 : 0;
     guard.immediate_at_ns = now_ns;
     if (guard.stuck_ticks >= STUCK_TICKS_MAX)
-        guard_report_mistake(MISTAKE_TICK, "%s still sets a timer that fires immediately, after %d ticks",
+        guard_report_mistake(MISTAKE_ENDLESS_TIMER, "%s still sets a timer that fires immediately, after %d ticks",
                              guard.report->function, STUCK_TICKS_MAX);
 }
 
@@ -335,6 +336,7 @@ static void guard_begin(struct lockstep_state *state, const char *function, bool
     guard.function = function;
     guard.may_change = may_change;
 
+    guard.real_command = state->command;
     guard.real = state->calls;
     memcpy(&guard.calls, guard.real, MIN(guard.real->size, sizeof guard.calls)); /* older plugins have fewer */
     guard.calls.get = guard_get;
@@ -378,6 +380,7 @@ static int guard_end(struct lockstep_state *state, int returned)
     shared_position_end_call(&guard.shared_position);
     guard_expire();
     state->calls = guard.real;
+    state->command = guard.real_command;
     return returned;
 }
 
@@ -449,8 +452,9 @@ static int guard_init(struct lockstep_state *state)
 
 static int guard_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
-    shared_position_begin_call(&guard.shared_position, state->command->position, name, bytes);
     guard_begin(state, "on_timer", true);
+    if (guard.shifts_positions) state->command = shared_position_begin_call(&guard.shared_position, state->command);
+
     return guard_end(state, guard.definition->on_timer(state, guard_lend_copy(name), guard_lend_copy(bytes)));
 }
 
@@ -485,10 +489,11 @@ static const struct lockstep_service *guard_wrap_service(const struct lockstep_s
     return &guard.service;
 }
 
-void guard_open(struct guard_report *report, bool is_poisoned)
+void guard_open(struct guard_report *report, bool is_poisoned, bool shifts_positions)
 {
     guard.report = report;
     guard.is_poisoned = is_poisoned;
+    guard.shifts_positions = shifts_positions;
     lender_open(guard_on_late_use);
 }
 

@@ -9,7 +9,14 @@
 
 #include "lockstep/state.h"
 
-enum guard_mistake { MISTAKE_NONE, MISTAKE_POINTER, MISTAKE_QUERY, MISTAKE_TICK, MISTAKE_LATE_USE };
+enum guard_mistake {
+    MISTAKE_NONE,
+    MISTAKE_POINTER,
+    MISTAKE_QUERY,
+    MISTAKE_TICK,
+    MISTAKE_ENDLESS_TIMER,
+    MISTAKE_LATE_USE
+};
 
 /* The guard adds to a report; the kit takes the report, and zeroes it. */
 struct guard_report {
@@ -21,8 +28,10 @@ struct guard_report {
     char puts[512]; /* a line "KEY = VALUE" for each put; may be truncated */
 };
 
-/* is_poisoned  selects the bytes that fill unused memory */
-void guard_open(struct guard_report *report, bool is_poisoned);
+/* is_poisoned       selects the bytes that fill unused memory
+ * shifts_positions  on_timer() sees a large position, and the guard reports timers that use it as a unique name
+ *                   (shared_position.h). The results then differ from those of other processes. */
+void guard_open(struct guard_report *report, bool is_poisoned, bool shifts_positions);
 
 /* Returns a table with the same functions as `definition`. */
 const struct lockstep_managed *guard_wrap(const struct lockstep_managed *definition);

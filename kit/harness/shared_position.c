@@ -8,10 +8,13 @@
 
 #include "base/crc32c.h"
 
+/* Not a round number, below the Unix time of any script, and small enough for an int. */
+enum { SHARED_POSITION_SHIFT = 738260000 };
+
 /* Whether the bytes contain the position as a whole decimal number, or in big-endian order like a part of a key. */
 static bool shared_position_is_in(const struct shared_position *shared, struct lockstep_bytes bytes)
 {
-    const uint64_t encoded = htobe64(shared->position);
+    const uint64_t encoded = htobe64(shared->command.position);
     if (bytes.count > 0 && memmem(bytes.at, bytes.count, &encoded, sizeof encoded) != NULL) return true;
 
     const uint8_t *text = bytes.at;
@@ -20,19 +23,22 @@ static bool shared_position_is_in(const struct shared_position *shared, struct l
         number = isdigit(text[i]) ? 10 * number + (uint64_t)(text[i] - '0') : 0;
 
         const bool is_whole = i + 1 == bytes.count || !isdigit(text[i + 1]);
-        if (is_whole && number == shared->position) return true;
+        if (is_whole && number == shared->command.position) return true;
     }
     return false;
 }
 
-void shared_position_begin_call(struct shared_position *shared, uint64_t position, struct lockstep_bytes name,
-                                struct lockstep_bytes bytes)
+const struct lockstep_command *shared_position_begin_call(struct shared_position *shared,
+                                                          const struct lockstep_command *tick)
 {
-    if (position != shared->position) *shared = (struct shared_position){.position = position};
+    const uint64_t position = tick->position + SHARED_POSITION_SHIFT;
+    if (position != shared->command.position) shared->count = 0;
     shared->earlier_count = shared->count;
+    shared->is_watching = true;
 
-    /* A test has small ids and small positions. If the arguments have this number, it is probably an id. */
-    shared->is_watching = !shared_position_is_in(shared, name) && !shared_position_is_in(shared, bytes);
+    shared->command = *tick;
+    shared->command.position = position;
+    return &shared->command;
 }
 
 void shared_position_end_call(struct shared_position *shared)

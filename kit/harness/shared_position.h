@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* shared_position.h - detects handlers that use the position as a unique name, although all timers of a tick
  * share it. The guard reports their reads and writes here.
+ *
+ * A script's positions are small numbers, which also occur in keys such as `shard/3`. So the handlers get a shifted
+ * position: a number that a key contains only if the handler has put the position there.
  * Thread: the child process's only thread. */
 #ifndef LOCKSTEP_KIT_HARNESS_SHARED_POSITION_H
 #define LOCKSTEP_KIT_HARNESS_SHARED_POSITION_H
@@ -11,17 +14,17 @@ enum { SHARED_POSITION_KEYS_MAX = 16 };
 
 /* Begin with all zero. */
 struct shared_position {
-    uint64_t position;
-    bool is_watching; /* false = this call's writes prove nothing */
+    struct lockstep_command command; /* the tick, with its shifted position */
+    bool is_watching;                /* false = this call's writes prove nothing */
 
     /* Hashes of the first keys with the position that the tick has written. Those of the current call come last. */
     uint64_t hashes[SHARED_POSITION_KEYS_MAX];
     size_t count, earlier_count;
 };
 
-/* on_timer() begins. `name` and `bytes` are its arguments. */
-void shared_position_begin_call(struct shared_position *shared, uint64_t position, struct lockstep_bytes name,
-                                struct lockstep_bytes bytes);
+/* on_timer() begins. Returns the command that the handler must see instead of `tick`; `shared` owns it. */
+const struct lockstep_command *shared_position_begin_call(struct shared_position *shared,
+                                                          const struct lockstep_command *tick);
 void shared_position_end_call(struct shared_position *shared);
 
 /* The handler looks up a key or a row's id. */

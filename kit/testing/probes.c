@@ -422,7 +422,7 @@ static bool rerun_report_fault(struct rerun *r, size_t at, const char *type)
 
 /* --- the probes --- */
 
-/* The probes up to probe_cycles() only inspect the recording, and start no process. */
+/* Except for probe_timers(), the probes up to probe_cycles() only inspect the recording, and start no process. */
 static bool probe_crashes(struct rerun *r)
 {
     const struct child_process *child = &r->recording->runner.child;
@@ -436,6 +436,44 @@ static bool probe_guard(struct rerun *r)
         if (r->interactions[at].state.report.mistake == r->probe->mistake)
             return rerun_report(r, at, r->interactions[at].state.report.text);
     return true;
+}
+
+/* After a jump, a correct timer may need any number of immediate ticks to catch up on its missed periods. So look only
+ * at the lines before the first jump that the author has not written. */
+static bool rerun_timers_come_to_rest(struct rerun *r)
+{
+    const struct buffer *script = r->recording->script;
+    size_t line_count = 0;
+    while (line_count < SCRIPT_COUNT(*script) && !SCRIPT_LINES(*script)[line_count].was_wait) line_count++;
+
+    for (size_t at = 0; at < r->count && r->origins[at].line_count <= line_count; at++) {
+        const struct guard_report *report = &r->interactions[at].state.report;
+        if (report->mistake == MISTAKE_ENDLESS_TIMER) return rerun_report(r, at, report->text);
+    }
+    return true;
+}
+
+/* Repeat the recording up to its last tick with shifted positions (shared_position.h). No cluster shifts them, so only
+ * the guard's report counts, and no other difference or failure. */
+static bool rerun_timers_have_own_keys(struct rerun *r)
+{
+    size_t end = r->count;
+    while (end > 0 && r->interactions[end - 1].kind != LOCKSTEP_TICK) end--;
+    if (end == 0 || !child_process_start(&r->child, r->recorded, r->setup)) return true;
+
+    for (size_t at = 0; at < end; at++) {
+        if (r->interactions[at].kind == INTERACTION_QUERY) continue;
+        if (!interactions_send(&r->child, &r->interactions[at], 1)) break;
+
+        const struct guard_report *report = &r->child.state.report;
+        if (report->mistake == MISTAKE_TICK) return rerun_report(r, at, report->text);
+    }
+    return true;
+}
+
+static bool probe_timers(struct rerun *r)
+{
+    return probe_guard(r) && rerun_timers_come_to_rest(r) && rerun_timers_have_own_keys(r);
 }
 
 /* Fail if a service method returned an invalid message or status. */
@@ -854,7 +892,7 @@ const struct probe probes[] = {
     {"timers", "each timer's call succeeds, and the timers come to rest",
      "In a cluster, a rejected timer becomes a dead letter, and a timer that always sets itself for the past keeps\n"
      "the log busy. Timers that are due together share a position. If all this is intended, add --skip timers.",
-     NEEDS_MANAGED, .passes = probe_guard, .mistake = MISTAKE_TICK},
+     NEEDS_MANAGED, .passes = probe_timers, .mistake = MISTAKE_TICK, .setup.shifts_positions = true},
     {"faults", "no handler fails with an exception",
      "In a cluster, the command is rejected with code 1002, and a timer becomes a dead letter. Reject invalid input\n"
      "instead. If the fault is intended, add --skip faults.",

@@ -167,21 +167,6 @@ void script_follow(struct buffer *script, const struct buffer *patterns, struct 
     }
 }
 
-enum { WAITS_PER_JUMP = 4 };
-
-/* A wait gives each timer its own tick, unless their times are equal. In a cluster, a tick fires all timers that are
- * due by then, as after a jump. */
-static void line_turn_wait_into_jump(struct buffer *line)
-{
-    struct slice rest = slice_of_buffer(line);
-    if (!slice_take(&rest, "+") || slice_take(&rest, "+")) return;
-
-    struct buffer jump = {0};
-    kit_print(&jump, "++%.*s", SLICE_WHOLE(rest));
-    buffer_close(line);
-    *line = jump;
-}
-
 void script_draw(struct buffer *script, const struct machine_under_test *machine, const struct buffer *patterns,
                  struct random *random, size_t count)
 {
@@ -199,11 +184,28 @@ void script_draw(struct buffer *script, const struct machine_under_test *machine
             if (!is_call && kept > 0 && buffer_bytes(&text)[kept - 1] > ' ') buffer_truncate(&text, kept);
         }
 
-        const uint64_t seed = random_u64(random);
-        if (machine->info.is_managed && seed % WAITS_PER_JUMP == 0) line_turn_wait_into_jump(&text);
-        script_add(script, text, seed);
+        script_add(script, text, random_u64(random));
     }
     buffer_close(&recent);
+}
+
+enum { WAITS_PER_JUMP = 2 };
+
+void script_add_jumps(struct buffer *script)
+{
+    for (size_t i = 0; i < SCRIPT_COUNT(*script); i++) {
+        struct script_line *line = &SCRIPT_LINES(*script)[i];
+        const bool is_wait = line->text[0] == '+' && line->text[1] != '+';
+        if (!is_wait || line->seed % WAITS_PER_JUMP != 0) continue;
+
+        struct buffer jump = {0};
+        kit_print(&jump, "+%s", line->text);
+        kit_append(&jump, (struct slice){"", 1});
+
+        free(line->text);
+        line->text = (char *)jump.memory;
+        line->was_wait = true;
+    }
 }
 
 /* --- from rules --- */

@@ -13,6 +13,7 @@ struct script_line {
      * other lines are removed. */
     uint64_t seed;
     char *ordinary_text; /* before script_add_extremes() changed the line; NULL = unchanged */
+    bool was_wait;       /* script_add_jumps() has turned its + into ++ */
 };
 #define SCRIPT_LINES(script) ITEMS(struct script_line, script)
 #define SCRIPT_COUNT(script) ITEM_COUNT(struct script_line, script)
@@ -29,6 +30,10 @@ void script_follow(struct buffer *script, const struct buffer *patterns, struct 
  * the same keys. Some lines are truncated, as a wrong client may send them. */
 void script_draw(struct buffer *script, const struct machine_under_test *machine, const struct buffer *patterns,
                  struct random *random, size_t count);
+
+/* Turn some waits into jumps. A wait gives each timer its own tick, unless their times are equal. In a cluster, a tick
+ * fires all timers that are due by then, as after a jump. */
+void script_add_jumps(struct buffer *script);
 
 /* Add messages, workers' answers, queries and pauses. They are run in a child process meanwhile, so that most messages
  * fit the phase of their entity. If the state machine fails or has a cycle, the script ends with that line. */

@@ -392,7 +392,8 @@ static bool script_runner_record(struct script_runner *runner, struct interactio
     interaction->state = runner->child.state;
     if (runner->broken[0] == 0)
         (void)child_state_keeps_invariant(&interaction->state, runner->broken, sizeof runner->broken);
-    if (interaction->state.report.mistake == MISTAKE_TICK) runner->ticks_left = 0; /* such ticks have no end */
+    const enum guard_mistake mistake = interaction->state.report.mistake;
+    if (mistake == MISTAKE_TICK || mistake == MISTAKE_ENDLESS_TIMER) runner->ticks_left = 0; /* they may never end */
     if (runner->machine->info.is_managed && interaction->kind >= LOCKSTEP_TICK) interaction_check_tick(interaction);
 
     kit_append(&runner->history, BYTES_OF(*interaction));

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* mistaken_managed.c - a managed machine for test_kit.py, with the mistake that the variable MACHINE_MISTAKE names.
  * `add N` adds, `mark` remembers the total for a second, and `recall` and every query answer the remembered total. */
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
@@ -92,23 +93,35 @@ static int mistaken_query(struct lockstep_state *state, struct lockstep_bytes qu
     return lockstep_printf(state, "%ld", makes("static") ? static_mark : number_at(state, "mark"));
 }
 
-/* No two of these timers are due at the same time. With "position as id", their bytes have every number that is a
- * position in a short script. */
+/* No two of these timers are due at the same time. */
 static void invoice_schedule(struct lockstep_state *state)
 {
     const uint64_t position = state->command->position;
-    const char *ids = makes("position as id") ? "1 2 3 4 5" : "";
     const struct lockstep_bytes name = lockstep_format(state, "invoice %c", (int)('a' + position % 26));
-    lockstep_timer_set(state, name, state->command->time_ns + 1000 + position, lockstep_text(ids));
+    lockstep_timer_set(state, name, state->command->time_ns + 1000 + position, lockstep_text(""));
 }
 
 static int invoice_write(struct lockstep_state *state, struct lockstep_bytes name)
 {
-    const struct lockstep_bytes key = lockstep_format(state, "invoice/%06ld", (long)state->command->position);
+    struct lockstep_bytes key = lockstep_format(state, "invoice/%012ld", (long)state->command->position);
+    if (makes("constant key")) key = lockstep_text("v2/shard/3/4/5/6/7/8/9"); /* the positions of a short script */
     if (makes("position collects")) (void)lockstep_get(state, key, NULL);
 
     lockstep_put(state, key, name);
     return 0;
+}
+
+/* A correct recurring timer without drift. After an outage, it fires once for each missed period. */
+static int meter_schedule(struct lockstep_state *state, uint64_t previous_ns)
+{
+    const uint64_t due_ns = previous_ns + 60000000000;
+    lockstep_timer_set(state, lockstep_text("meter"), due_ns, lockstep_format(state, "%" PRIu64, due_ns));
+    return 0;
+}
+
+static int mistaken_init(struct lockstep_state *state)
+{
+    return makes("catches up") ? meter_schedule(state, state->command->time_ns) : 0;
 }
 
 static int mistaken_apply(struct lockstep_state *state, struct lockstep_bytes command)
@@ -126,7 +139,7 @@ static int mistaken_apply(struct lockstep_state *state, struct lockstep_bytes co
     number_put(state, "mark", static_mark);
     if (makes("new key") && strcmp(VERSION, "1") != 0) number_put(state, "mark2", static_mark);
     lockstep_timer_set(state, lockstep_text("due"), state->command->time_ns + 1000000000, lockstep_text("3"));
-    if (makes("position") || makes("position collects") || makes("position as id")) invoice_schedule(state);
+    if (makes("position") || makes("position collects") || makes("constant key")) invoice_schedule(state);
     if (makes("hidden row")) state->calls->advise(state, "a scan of marks has left out a new row");
     (void)lockstep_job(state, "audits", lockstep_format(state, "%ld", static_mark));
     if (lockstep_get(state, lockstep_text("mark"), &mark)) kept_mark = mark.at;
@@ -141,6 +154,7 @@ static int mistaken_apply(struct lockstep_state *state, struct lockstep_bytes co
 static int mistaken_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
 {
     if (*(const char *)name.at == 'i') return invoice_write(state, name);
+    if (*(const char *)name.at == 'm') return meter_schedule(state, strtoull(lockstep_string(state, bytes), NULL, 10));
     if (makes("timer crash")) abort();
     if (makes("timer refusal")) return lockstep_reject(state, 7, "not now");
     const long left = atol(makes("timer unterminated") ? (const char *)bytes.at : lockstep_string(state, bytes)) -
@@ -177,4 +191,4 @@ static void mistaken_prefetch(struct lockstep_prefetch *prefetch, struct lockste
 
 LOCKSTEP_MANAGED("mistaken", VERSION, .apply = mistaken_apply, .query = mistaken_query, .on_timer = mistaken_on_timer,
                  .on_answer = mistaken_on_answer, .on_failure = mistaken_on_answer, .convert = mistaken_convert,
-                 .prefetch = mistaken_prefetch);
+                 .prefetch = mistaken_prefetch, .init = mistaken_init);

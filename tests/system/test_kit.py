@@ -347,12 +347,17 @@ class Mistakes(KitCase):
     def test_timers_that_take_the_position_for_a_unique_name_are_found(self):
         self.build("managed")
         lines = "mark\n+ 1m\n"
-        self.finds("managed.so -", "position", "timers", "overwrites invoice/0000", 3, rounds=20, lines=lines)
+        self.finds("managed.so -", "position", "timers", "overwrites invoice/000", 3, rounds=20, lines=lines)
         self.run_machine_test("managed.so - --rounds 2", 0, "position collects", lines=lines)
 
         together = "mark\nmark\n++ 1m\n"
-        self.assertIn("lockstep_new_id()", self.machine("run managed.so", 1, together, "position"))
-        self.machine("run managed.so", 0, together, "position as id")
+        self.finds("managed.so -", "position", "timers", "lockstep_new_id()", 3, rounds=1, lines=together)
+        self.run_machine_test("managed.so - --rounds 1", 0, "constant key", lines=together)
+
+    def test_a_timer_may_catch_up_after_a_jump_that_the_author_has_not_written(self):
+        self.build("managed")
+        # With this seed, the jump comes before the round has used up its ticks.
+        self.run_machine_test("managed.so - --rounds 2", 0, "catches up", seed=2, lines="+ 10h\n")
 
     def test_a_scan_that_leaves_out_a_new_row_is_reported_once_and_is_no_failure(self):
         self.build("managed")
