@@ -7,6 +7,7 @@ LOCKSTEP_TABLE_ROWS   the size of the table in LargeTable (default: 300,000; at 
 import itertools
 import os
 import pathlib
+import shlex
 import shutil
 import threading
 import time
@@ -115,7 +116,10 @@ class Wrapper(LanguageCase):
     def setUpClass(cls):
         super().setUpClass()
         shutil.copytree(SOURCES, cls.folder, dirs_exist_ok=True)
-        cls.shell("lockstep machine build wrapper.cpp *.proto --flags='-O0 -g0 -Wall -Wextra -Wshadow'")
+
+        # Use the default compiler. The one in /usr/bin may be older, and lack std::format.
+        program = f"PATH={shlex.quote(os.environ['PATH'])} {settings.PROGRAM}"
+        cls.shell(f"{program} machine build wrapper.cpp *.proto --flags='-O0 -g0 -Wall -Wextra -Wshadow'")
 
     def test_keys_ranges_and_failures(self):
         self.converse(
@@ -147,12 +151,19 @@ class Wrapper(LanguageCase):
     def test_ranges_and_values_outlive_temporaries(self):
         self.check(("temporaries", "2,3,3,same"))
 
+    def test_ranges_view_in_place_what_is_no_temporary(self):
+        self.check(("views", "viewed=viewed,aa,pp,dd"))
+
     def test_serialize_rejects_exactly_what_the_parser_rejects(self):
         self.check(("texts", "equal"), ("depths", "equal"))
 
     def test_invalid_text_fails_the_call_with_the_name_of_its_field(self):
         fault = "1002: cannot encode a notes.v1.Note: the field notes.v1.Note.tags has invalid UTF-8"
-        self.check(*((f"cut {place}", fault) for place in ("any", "event", "caught")))
+        self.check(*((f"cut {place}", fault) for place in ("any", "event", "row", "caught")))
+
+    def test_an_unreadable_row_is_logged_once(self):
+        _, _, log = process.run([settings.PROGRAM, "machine", "run", self.folder / "wrapper.so"], stdin=b"cut row\n")
+        self.assertEqual(log.count("cannot encode"), 1, log)
 
     def test_a_reply_may_have_a_field_of_another_type(self):
         self.check(("echo", " A"))

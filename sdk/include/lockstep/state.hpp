@@ -36,6 +36,12 @@
 #include <string_view>
 #include <type_traits>
 #include <utility>
+#include <vector>
+#include <version>
+
+#ifdef __cpp_lib_format
+#include <format>
+#endif
 
 #include "lockstep/readable.hpp"
 #include "lockstep/service.h"
@@ -144,10 +150,14 @@ void require_parsable(const M &message, const std::string &encoded, const Suspic
 template <class M>
 concept Reflective = std::is_base_of_v<google::protobuf::Message, M>;
 
-/* Whether a forwarded argument is a temporary that owns its bytes. */
+/* Whether a view of a T refers to bytes that are destroyed with it. table.hpp adds Key. */
+template <class T>
+inline constexpr bool kOwnsBytes = std::is_base_of_v<std::string, T>;
+
+/* Whether a forwarded argument is a temporary that owns its bytes. Copy it instead of moving from it: it may be a
+ * variable in std::move(), of which another argument is a view. */
 template <class Text>
-concept OwningTemporary = std::convertible_to<Text, std::string_view> && !std::is_reference_v<Text> &&
-                          !std::is_trivially_destructible_v<Text>;
+concept OwningTemporary = kOwnsBytes<std::remove_const_t<Text>>;
 
 /* Serialize a reply or an event. */
 template <Message M>
@@ -198,8 +208,8 @@ void pack(const M &message, Any *any)
     any->set_value(serialize(message));
 }
 
-/* An argument that takes any value. It refers to the caller's string, or holds a temporary string or the serialized
- * message. */
+/* An argument that takes any value. It refers to the caller's string, or holds a copy of a temporary string or
+ * the serialized message. */
 class Value
 {
 public:
@@ -209,7 +219,7 @@ public:
     }
 
     template <detail::OwningTemporary Text>
-    Value(Text &&text) : encoded_(std::forward<Text>(text)), view_(encoded_)
+    Value(Text &&text) : encoded_(std::string_view(text)), view_(encoded_)
     {
     }
 
@@ -250,40 +260,45 @@ T load(lockstep_bytes stored, const char *what, std::string_view key)
 
 /* --- ranges --- */
 
-/* A member of a range: a std::string_view of its own copy, so a range may outlive the strings that it was made of. */
+/* A member of a range: a std::string_view that is also safe to make of a temporary std::string or Key. It then views a
+ * copy, which it shares with the Bounds that are copied from it. Anything else is viewed in place. */
 class Bound : public std::string_view
 {
 public:
+    using std::string_view::string_view;
+
     constexpr Bound() = default;
-    constexpr Bound(const char *text, size_t count) : std::string_view(text, count) { own(); }
-    constexpr Bound(const Bound &other) : std::string_view(other) { own(); }
+    constexpr Bound(const Bound &) = default;
 
     template <std::convertible_to<std::string_view> Text>
     constexpr Bound(const Text &text) : std::string_view(text)
     {
-        own();
     }
 
-    constexpr Bound &operator=(Bound other) noexcept
+    template <detail::OwningTemporary Text>
+    Bound(Text &&text) : copies_{std::make_shared<const std::string>(std::string_view(text))}
+    {
+        std::string_view::operator=(*copies_.back());
+    }
+
+    constexpr Bound &operator=(const Bound &other)
     {
         std::string_view::operator=(other);
-        std::swap(copy_, other.copy_);
+
+        /* A plain view may be a part of the latest copy, as in bound = bound.substr(1). */
+        if (other.copies_.empty()) return *this;
+
+        if (copies_.size() < 2)
+            copies_.push_back(other.copies_.back());
+        else
+            copies_.back() = other.copies_.back();
         return *this;
     }
 
-    constexpr ~Bound() { delete[] copy_; }
-
 private:
-    /* A constant cannot allocate, and can only refer to a string that lives as long as the program. */
-    constexpr void own()
-    {
-        if (std::is_constant_evaluated() || empty()) return;
-
-        copy_ = new char[size()];
-        std::string_view::operator=({copy_, copy(copy_, size())});
-    }
-
-    char *copy_ = nullptr;
+    /* The first copy and the latest one. The first is never replaced, so a view of it is valid for at least as long as
+     * the temporary, even after an assignment. Unlike a shared_ptr, an empty vector is allowed in a constant. */
+    std::vector<std::shared_ptr<const std::string>> copies_;
 };
 
 /* The keys that begin with `prefix` and lie in from <= key < to. An empty member sets no limit. */
@@ -292,6 +307,17 @@ struct Keys {
     Bound after = {};     /* continue after this key, such as the last key of the previous page */
     bool reverse = false; /* go from the last key to the first */
 };
+
+namespace detail
+{
+
+/* A copy of Keys. Temporaries in the head of a `for` loop are destroyed before its body runs. */
+struct OwnedKeys {
+    std::string prefix, from, to, after;
+    bool reverse;
+};
+
+} // namespace detail
 
 /* The result of State::scan(), for a `for` loop or std::views. The loop may put and delete. In a query that lockstep
  * interrupts, the loop ends early; see lockstep_should_return(). An iterator may outlive its Scan. */
@@ -310,7 +336,7 @@ public:
         using value_type = Pair;
         using difference_type = std::ptrdiff_t;
 
-        Iterator(lockstep_state *state, const Keys &keys) : state_(state), keys_(keys)
+        Iterator(lockstep_state *state, const detail::OwnedKeys &keys) : state_(state), keys_(keys)
         {
             range_.key = bytes(keys_.after);
             ++*this;
@@ -324,7 +350,7 @@ public:
 
         Iterator &operator++()
         {
-            /* Each copy of the iterator has its own strings, so their addresses cannot be kept. */
+            /* The strings move with the iterator, so their addresses cannot be kept. */
             range_ = {bytes(keys_.prefix), bytes(keys_.from), bytes(keys_.to), keys_.reverse, range_.key, range_.value};
             has_pair_ = lockstep_next(state_, &range_);
             return *this;
@@ -335,19 +361,23 @@ public:
 
     private:
         lockstep_state *state_;
-        Keys keys_;
+        detail::OwnedKeys keys_;
         lockstep_range range_ = {};
         bool has_pair_ = false;
     };
 
-    Scan(lockstep_state *state, const Keys &keys) : state_(state), keys_(keys) {}
+    Scan(lockstep_state *state, const Keys &keys)
+        : state_(state), keys_{std::string(keys.prefix), std::string(keys.from), std::string(keys.to),
+                               std::string(keys.after), keys.reverse}
+    {
+    }
 
     Iterator begin() const { return {state_, keys_}; }
     std::default_sentinel_t end() const { return {}; }
 
 private:
     lockstep_state *state_;
-    Keys keys_;
+    detail::OwnedKeys keys_;
 };
 
 /* --- managed state machines --- */
@@ -588,5 +618,16 @@ inline void reject(lockstep_replies *replies, int code, std::string_view why)
 }
 
 } // namespace lockstep
+
+/* A Bound is formatted and hashed as the view that it is. */
+#ifdef __cpp_lib_format
+template <>
+struct std::formatter<lockstep::Bound> : std::formatter<std::string_view> {
+};
+#endif
+
+template <>
+struct std::hash<lockstep::Bound> : std::hash<std::string_view> {
+};
 
 #endif

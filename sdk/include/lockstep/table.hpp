@@ -103,6 +103,9 @@ using IdRange = Range<std::string_view>; /* of a table's ids */
 namespace detail
 {
 
+template <>
+inline constexpr bool kOwnsBytes<Key> = true;
+
 /* The engine has already recorded why the call fails, which overrides this code. */
 inline void require(bool has_succeeded)
 {
@@ -337,8 +340,9 @@ private:
         try {
             return serialize(row);
         } catch (const Error &error) {
+            /* The fault overrides this code. Another LOCKSTEP_FAULTED would be logged and counted a second time. */
             (void)lockstep_fault(state, lockstep_text(error.what()));
-            throw;
+            throw Error(LOCKSTEP_GRPC_ABORTED, error.what());
         }
     }
 

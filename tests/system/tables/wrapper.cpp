@@ -2,6 +2,7 @@
 // wrapper.cpp - the parts of lockstep/table.hpp that the guide does not run, for test_tables.py. Each command is a word.
 #include <lockstep/table.hpp>
 
+#include <format>
 #include <ranges>
 
 #include "cases.hpp"
@@ -120,6 +121,36 @@ static int UseTemporaries(State state)
                        (state.get("value") == name + "!" ? "same" : "changed"));
 }
 
+// The views that this takes are valid for as long as the caller's temporaries.
+static std::string ReadAfterChanges(lockstep::Keys keys)
+{
+    const std::string_view first = keys.after;
+    const std::string_view of_copy = lockstep::Keys(keys).prefix;
+    for (const char letter : {'b', 'c', 'd'}) keys.after = std::string(40, letter);
+    keys.after = keys.after.substr(38);
+
+    const std::vector<std::string> reuse(8, std::string(40, '?'));
+    return std::format("{:.2},{:.2},{}", first, of_copy, keys.after);
+}
+
+// A range views in place whatever is not a temporary, and a scan has its own copy. Nothing is moved from.
+static int UseViews(State state)
+{
+    std::string name = "viewed";
+    const std::string_view view = name;
+    const lockstep::Keys keys{.prefix = name, .from = view, .to = {view.begin(), view.end()}, .after = name.c_str()};
+    for (const lockstep::Bound &member : {keys.prefix, keys.from, keys.to, keys.after})
+        if (member.data() != name.data()) return state.reply("copied");
+    if (std::hash<lockstep::Bound>()(keys.to) != std::hash<std::string_view>()(view)) return state.reply("other hash");
+
+    state.put(name, std::move(name));
+    const auto scan = state.scan({.prefix = name});
+    name[0] = '?';
+
+    for (const auto &[key, value] : scan) state.reply(std::format("{}={},", key, value));
+    return state.reply(ReadAfterChanges({.prefix = std::string(40, 'p'), .after = std::string(40, 'a')}));
+}
+
 // The members of a range serve as views, also in a constant.
 constexpr lockstep::Keys kLineKeys{.prefix = "line/", .from = {"line/s", 5}};
 static_assert(kLineKeys.prefix == "line/" && kLineKeys.from == kLineKeys.prefix && kLineKeys.to.empty());
@@ -186,6 +217,7 @@ static int WriteCutText(State state, std::string_view place)
 
     if (place == "any") lockstep::pack(note, &any);
     if (place == "event") state.emit("event", note);
+    if (place == "row") kLines.put(state, "cut", note);
     if (place == "caught") {
         try {
             kLines.put(state, "cut", note);
@@ -219,6 +251,7 @@ static int Apply(State state, std::string_view word)
     if (word == "erase") return state.reply(kNotes.erase(state, "a") ? "erased" : "absent");
 
     if (word == "temporaries") return UseTemporaries(state);
+    if (word == "views") return UseViews(state);
     if (word == "texts") return CompareTextsWithParser(state);
     if (word == "depths") return CompareDepthsWithParser(state);
     if (word == "echo") return ReplyMistyped(state);
