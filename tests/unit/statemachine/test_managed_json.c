@@ -91,7 +91,7 @@ TEST(other_bytes_and_unknown_types_are_errors)
     ck_assert_ptr_nonnull(print(slice_of("shapes.Other"), slice_of("")));
 
     /* Each level is the field `inner`, with a length of two bytes. */
-    uint8_t nested[3 * 200];
+    uint8_t nested[3 * 500];
     for (size_t at = 0; at < sizeof nested; at += 3) {
         const size_t rest = sizeof nested - at - 3;
         memcpy(nested + at, (uint8_t[]){0x0a, (uint8_t)(rest | 0x80), (uint8_t)(rest >> 7)}, 3);

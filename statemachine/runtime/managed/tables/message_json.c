@@ -12,7 +12,10 @@
 #include "base/encoding.h"
 #include "statemachine/runtime/managed/tables/message_types.h"
 
-enum { JSON_NESTING_MAX = 100, NANOS_PER_SECOND = 1000000000, SECONDS_PER_DAY = 86400 };
+/* A row has up to 100 levels below its own, and the message in an Any may have as many again. A message takes up to two
+ * levels of JSON, of which row_json.c accepts 1,000. */
+enum { JSON_NESTING_MAX = 500 };
+enum { NANOS_PER_SECOND = 1000000000, SECONDS_PER_DAY = 86400 };
 
 #define JSON_MALFORMED "the bytes are not such a message"
 
