@@ -118,6 +118,12 @@ static void go_release(const struct lockstep_table_spec *table, void *row)
     lockstep_go_release((uintptr_t)row);
 }
 
+/* With `type` instead, the runtime would check each row again, and accept fewer levels than Go reads. */
+static struct lockstep_bytes go_find_type(const struct lockstep_table_spec *table)
+{
+    return lockstep_text(((const struct go_table *)table)->row_type);
+}
+
 static bool go_keys(struct lockstep_index_keys *keys, const void *row)
 {
     go_current.keys = keys;
@@ -148,7 +154,9 @@ struct lockstep_method go_method_new(const char *path, uint32_t kind, const char
 
 struct go_table go_table_new(const char *name, const char *type, size_t number)
 {
-    return (struct go_table){{.name = name, .type = type, .decode = go_decode, .release = go_release}, number};
+    const struct lockstep_table_spec spec = {
+        .name = name, .decode = go_decode, .release = go_release, .find_type = go_find_type};
+    return (struct go_table){spec, number, type};
 }
 
 struct go_index go_index_new(const char *name, bool is_unique, size_t number)

@@ -29,6 +29,7 @@ enum go_callback {
 struct go_table {
     struct lockstep_table_spec spec;
     size_t number;
+    const char *row_type;
 };
 
 struct go_index {

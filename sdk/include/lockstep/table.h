@@ -129,8 +129,10 @@ struct lockstep_index_spec {
 
 struct lockstep_table_spec {
     const char *name; /* 1 to 31 of a-z A-Z 0-9 _ - */
-    /* The protobuf message of a row, such as "shop.v1.Order". The tools then show the rows as JSON. If this and
-     * find_type are NULL, you can describe the table in `tables` of struct lockstep_managed. */
+    /* The protobuf message of a row, such as "shop.v1.Order". If the descriptors have it, the tools show the rows as
+     * JSON, and a put fails if a string of proto3 has invalid UTF-8, or messages are nested more than 100 levels deep.
+     * find_type names the message without that check, for a language that has its own. If both are NULL, you can
+     * describe the table in `tables` of struct lockstep_managed. */
     const char *type LOCKSTEP_OPTIONAL;
     /* Parse a row, or return NULL if it is invalid. An invalid row is not stored. If memory has run out,
      * return NULL with errno set to ENOMEM, as malloc() does. release() frees the result. Both may be NULL. */

@@ -11,6 +11,7 @@ foreach name, dependencies : {
   'layers': [dep_sim, dep_unit, declare_dependency(link_args: '-Wl,--wrap=sstable_at')],
   'managed_indexes': dep_items_rig,
   'managed_json': [dep_shapes, dep_unit],
+  'managed_messages': [dep_direct, dep_shapes, dep_unit],
   'managed_operator': [dep_direct, dep_unit],
   'managed_scans': dep_items_rig,
   'managed_table_model': dep_items_rig,

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* engine.c - connects the tables to a managed state machine. Thread: the state machine thread. */
 #include "statemachine/runtime/managed/tables/internal.h"
+#include "statemachine/runtime/managed/tables/message_check.h"
 
 enum { STEP_COST_DEFAULT = 1000 };
 
@@ -36,6 +37,10 @@ void table_engine_open(struct managed *managed)
     for (size_t i = 0; i < engine->table_count; i++)
         engine->has_indexes |= table_index_count(engine->schema->tables[i]) > 0;
 
+    const struct lockstep_service *service = managed->definition->service;
+    const struct lockstep_bytes own = engine->schema->descriptors;
+    engine->descriptors = slice_of_pair_bytes(own.count == 0 && service != NULL ? service->descriptors : own);
+
     engine->step_cost = engine->schema->step_cost != 0 ? engine->schema->step_cost : STEP_COST_DEFAULT;
     engine->due_ns = NEVER;
     entry_list_open(&engine->before);
@@ -62,6 +67,7 @@ void table_engine_open(struct managed *managed)
 
 void table_engine_close(struct managed *managed)
 {
+    for (size_t i = 0; i < managed->tables.table_count; i++) message_check_close(managed->tables.message_checks[i]);
     entry_list_close(&managed->tables.probe);
     entry_list_close(&managed->tables.after);
     entry_list_close(&managed->tables.before);

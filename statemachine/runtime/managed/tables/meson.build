@@ -8,6 +8,7 @@ managed_sources += files(
   'check.c',
   'engine.c',
   'entries.c',
+  'message_check.c',
   'message_json.c',
   'message_types.c',
   'own_writes.c',

@@ -93,27 +93,41 @@ bool message_type_is_map_entry(const struct message_type *type)
     return message_last(options, OPTIONS_MAP_ENTRY).value != 0;
 }
 
+static struct message_field message_field_of(const struct message_type *type, struct slice descriptor)
+{
+    struct message_field field = {.number = (uint32_t)message_last(descriptor, FIELD_NUMBER).value,
+                                  .kind = (enum message_kind)message_last(descriptor, FIELD_KIND).value,
+                                  .name = message_bytes(message_last(descriptor, DESCRIPTOR_NAME)),
+                                  .type = message_bytes(message_last(descriptor, FIELD_TYPE)),
+                                  .is_repeated = message_last(descriptor, FIELD_LABEL).value == LABEL_REPEATED};
+    (void)slice_split(&field.type, '.');
+
+    /* An `optional` field of proto3 is in a oneof of its own. */
+    const bool is_in_oneof = message_last(descriptor, FIELD_ONEOF).number != 0;
+    field.has_presence = !type->is_proto3 || is_in_oneof || field.kind == MESSAGE_NESTED;
+    return field;
+}
+
 bool message_field_find(const struct message_type *type, uint32_t number, struct message_field *ret)
 {
     struct lockstep_wire wire = lockstep_wire_of(type->descriptor.data, type->descriptor.size);
 
     for (struct lockstep_wire_field item; message_next(&wire, TYPE_FIELD, &item);) {
-        const struct slice field = message_bytes(item);
-        if (message_last(field, FIELD_NUMBER).value != number) continue;
+        if (message_last(message_bytes(item), FIELD_NUMBER).value != number) continue;
 
-        *ret = (struct message_field){.number = number,
-                                      .kind = (enum message_kind)message_last(field, FIELD_KIND).value,
-                                      .name = message_bytes(message_last(field, DESCRIPTOR_NAME)),
-                                      .type = message_bytes(message_last(field, FIELD_TYPE)),
-                                      .is_repeated = message_last(field, FIELD_LABEL).value == LABEL_REPEATED};
-        (void)slice_split(&ret->type, '.');
-
-        /* An `optional` field of proto3 is in a oneof of its own. */
-        const bool is_in_oneof = message_last(field, FIELD_ONEOF).number != 0;
-        ret->has_presence = !type->is_proto3 || is_in_oneof || ret->kind == MESSAGE_NESTED;
+        *ret = message_field_of(type, message_bytes(item));
         return true;
     }
     return false;
+}
+
+bool message_field_next(const struct message_type *type, struct lockstep_wire *wire, struct message_field *ret)
+{
+    struct lockstep_wire_field item;
+    if (!message_next(wire, TYPE_FIELD, &item)) return false;
+
+    *ret = message_field_of(type, message_bytes(item));
+    return true;
 }
 
 struct slice message_enum_name(const struct message_type *type, int32_t value)

@@ -59,6 +59,9 @@ bool message_type_find(struct slice descriptors, struct slice name, struct messa
 bool message_type_is_map_entry(const struct message_type *type);
 bool message_field_find(const struct message_type *type, uint32_t number, struct message_field *ret);
 
+/* Advance to the type's next field, or return false. `wire` begins as a reader of type->descriptor. */
+bool message_field_next(const struct message_type *type, struct lockstep_wire *wire, struct message_field *ret);
+
 /* Empty if the enum has no such value. */
 struct slice message_enum_name(const struct message_type *type, int32_t value);
 

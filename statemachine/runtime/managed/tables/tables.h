@@ -10,6 +10,7 @@
 #include "statemachine/runtime/background/background.h"
 
 struct managed;
+struct message_check;
 struct page_end;
 struct row_change;
 
@@ -54,6 +55,9 @@ struct table_engine {
     const struct row_change *first_change, **next_change; /* the list of its changes, and the end of that list */
     const struct page_end *page_ends;                     /* of the tokens that it has made, the newest first */
     bool has_reported_hidden_row;                         /* in any call so far */
+
+    struct slice descriptors;                                  /* of the schema, or else of the service */
+    struct message_check *message_checks[LOCKSTEP_TABLES_MAX]; /* NULL until the table's first put needs one */
 
     struct entry_list before, after, probe;
     const void *decoded; /* the row that lockstep_table_put() is passing to lockstep_put(); otherwise NULL */

@@ -6,6 +6,7 @@
  *
  * Thread: the state machine thread. Rules: TB1 every-write-maintains; TB4 unique-or-wait. */
 #include "statemachine/runtime/managed/tables/internal.h"
+#include "statemachine/runtime/managed/tables/message_check.h"
 
 const struct lockstep_table_spec *table_resolve(struct lockstep_state *state, const struct lockstep_table_spec *table)
 {
@@ -153,10 +154,34 @@ static void table_update_indexes(struct managed *managed, const struct lockstep_
     row_release(&old);
 }
 
+/* Fail the call unless other protobuf libraries can read the row. The languages that use find_type check that
+ * themselves. This is no part of row_is_valid(), because a stored row that decode() accepts must keep its entries. */
+static bool table_admit_message(struct managed *managed, const struct lockstep_table_spec *table,
+                                struct lockstep_bytes row)
+{
+    struct table_engine *engine = &managed->tables;
+    if (table->type == NULL || table->find_type != NULL) return true;
+
+    struct message_check **check = &engine->message_checks[__builtin_ctzll(schema_table_bit(engine->schema, table))];
+    if (*check == NULL) *check = message_check_open(engine->descriptors, slice_of(table->type));
+    if (*check == NULL) {
+        managed_call_fail_no_memory(&managed->call);
+        return false;
+    }
+
+    char why[WHY_BYTES];
+    if (message_check_accepts(*check, slice_of_pair_bytes(row), why)) return true;
+
+    (void)lockstep_fault(&managed->call.interface, lockstep_text(why));
+    return false;
+}
+
 /* Prepare the put of a row. Even without an index, a row that cannot be read again must not be stored. */
 static void table_admit_row(struct managed *managed, const struct lockstep_table_spec *table,
                             struct lockstep_range pair, const void *decoded)
 {
+    if (!table_admit_message(managed, table, pair.value)) return;
+
     char why[WHY_BYTES];
     struct decoded_row row;
     row_decode(managed, table, pair, decoded, &row);
