@@ -6,7 +6,7 @@
 
 use crate::ffi::{self, lockstep_bytes, lockstep_table_spec};
 use crate::table::IndexFunction;
-use crate::{borrow, borrow_text, c_text, lend, panics, Index, Key, Message, Table};
+use crate::{borrow, borrow_text, lend, panics, Index, Key, Message, Table};
 use std::any::Any;
 use std::mem::size_of;
 use std::os::raw::c_void;
@@ -27,9 +27,10 @@ mod sealed {
 impl<Row: Message> sealed::Declare for Table<Row> {
     fn declare(&'static self) -> *const lockstep_table_spec {
         let mut spec = lockstep_table_spec {
-            r#type: c_text(self.row_type).into_raw(),
             decode: Some(decode::<Row>),
             release: Some(release),
+            find_type: find_type::<Row> as *const c_void,
+            context: (self as *const Self).cast(),
             ..self.name.table_spec()
         };
 
@@ -58,6 +59,11 @@ pub(crate) fn declare(tables: &[&'static dyn AnyTable], descriptors: &'static [u
         *slot = table.declare();
     }
     Box::leak(Box::new(schema))
+}
+
+/// With `type` instead, the runtime would check the strings and the depth of each row again.
+unsafe extern "C" fn find_type<Row: Message>(spec: *const lockstep_table_spec) -> lockstep_bytes {
+    lend((*(*spec).context.cast::<Table<Row>>()).row_type.as_bytes())
 }
 
 unsafe extern "C" fn decode<Row: Message>(_: *const lockstep_table_spec, bytes: lockstep_bytes) -> *mut c_void {

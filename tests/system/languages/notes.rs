@@ -9,12 +9,18 @@ struct Note(String);
 
 impl Message for Note {
     fn to_bytes(&self) -> Vec<u8> {
-        [&[0x0a, self.0.len() as u8], self.0.as_bytes()].concat()
+        let (low, high) = (self.0.len() as u8 & 0x7f, (self.0.len() >> 7) as u8);
+        let head = if high == 0 {
+            vec![0x0a, low]
+        } else {
+            vec![0x0a, low | 0x80, high]
+        };
+        [&head, self.0.as_bytes()].concat()
     }
 
     fn from_bytes(bytes: &[u8]) -> Result<Self> {
         match bytes {
-            [0x0a, _, text @ ..] => Ok(Note(String::from_utf8_lossy(text).into())),
+            [0x0a, 0x80..=0xff, _, text @ ..] | [0x0a, _, text @ ..] => Ok(Note(String::from_utf8_lossy(text).into())),
             _ => Err(Refusal::new(3, "malformed")),
         }
     }

@@ -20,7 +20,8 @@ struct item {
 /* By group and rank; by each tag; and by code, which is unique. */
 extern const struct lockstep_index_spec by_group, by_tag, by_code;
 
-/* The indexes of a version. OTHER_GROUP differs from GROUP in rows of the rank 100, and FEWER_TAGS lacks the last tag. */
+/* The indexes of a version. OTHER_GROUP differs from GROUP in rows of the rank 100, and FEWER_TAGS lacks the last
+ * tag. */
 enum { GROUP = 1, TAG = 2, CODE = 4, OTHER_GROUP = 8, FEWER_TAGS = 16, ALL = GROUP | TAG | CODE };
 
 extern struct version {
