@@ -104,7 +104,8 @@ void notes_end(struct audit *audit, const struct pb_usage *after);
 /* For the indexes, in place of the checks of the accounts. */
 void table_checks_begin(struct audit *audit);
 void table_checks_end(struct audit *audit);
-/* Check the state. Returns whether it has an unreadable row or an old duplicate, which the runtime's own checks reject. */
+/* Check the state. Returns whether it has an unreadable row or an old duplicate, which the runtime's own checks
+ * reject. */
 bool table_checks_state(const struct audit *audit);
 
 #endif

@@ -3,8 +3,8 @@
 #ifndef LOCKSTEP_KIT_SIM_INDEXES_H
 #define LOCKSTEP_KIT_SIM_INDEXES_H
 
-/* This query checks the promises of tables. It replies with a struct indexes_state, or is rejected with the promise that
- * the state or an earlier call has broken. */
+/* This query checks the promises of tables. It replies with a struct indexes_state, or is rejected with the promise
+ * that the state or an earlier call has broken. */
 #define INDEXES_CHECK "check"
 
 struct indexes_state {

@@ -594,8 +594,8 @@ static bool memory_is_untested(void)
     return is_untested;
 }
 
-/* Whether a run of the accounts, the locks or the indexes has missed an edge case. Rarer cases are required only after more
- * seeds. Runs without --second are exempt, because some cases need an upgrade. */
+/* Whether a run of the accounts, the locks or the indexes has missed an edge case. Rarer cases are required only after
+ * more seeds. Runs without --second are exempt, because some cases need an upgrade. */
 static bool edge_cases_are_untested(void)
 {
     enum { SEEDS_MIN = 16, LOCKS_SEEDS_MIN = 200, RARE_SEEDS_MIN = 400 };

@@ -47,7 +47,8 @@ bool table_checks_state(const struct audit *audit)
     return state.has_unreadable_row || state.has_old_duplicate;
 }
 
-/* A hash of the progress that the operator sees. 0 = no index is being built or removed, or all of those are stopped. */
+/* A hash of the progress that the operator sees. 0 = no index is being built or removed, or all of those are
+ * stopped. */
 static uint64_t table_checks_progress(const struct audit *audit)
 {
     static struct application report;

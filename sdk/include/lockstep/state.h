@@ -163,9 +163,10 @@ struct lockstep_state {
     uint32_t size, reserved;
     const struct lockstep_state_calls *calls;
     /* Never NULL. The command, with its time_ns, position and client; a timer has the client "", and an answer has its
-     * worker. Timers that fire together share a position, so name rows with lockstep_new_id(). Every other call has the time_ns of the newest command, or 0 before the first. For a linearizable
-     * query, lockstep normally keeps that time under a second old. A query also has `client`, and in a service
-     * `method` and `cluster_id`. */
+     * worker. Timers that fire together share a position, so name rows with lockstep_new_id().
+     * Every other call has the time_ns of the newest command, or 0 before the first. For a linearizable query, lockstep
+     * normally keeps that time under a second old. A query also has `client`, and in a service `method` and
+     * `cluster_id`. */
     const struct lockstep_command *command;
     const struct lockstep_host *host; /* for log() and metric() */
     struct lockstep_call *call;       /* in a query of a service (lockstep/service.h): its step; otherwise NULL */

@@ -10,8 +10,8 @@
  * The rules of state.h apply: arguments are copied, and results are valid until the call returns. If an operation
  * fails, lockstep rejects the call, whatever the call returns:
  *     ALREADY_EXISTS (6)       another row has the same key in a unique index
- *     LOCKSTEP_NOT_YET         a command reads an index that is still being built, or adds a key to such a unique index.
- *                              Clients retry it. A timer or an answer is delivered again later instead
+ *     LOCKSTEP_NOT_YET         a command reads an index that is still being built, or adds a key to such a unique
+ *                              index. Clients retry it. A timer or an answer is delivered again later instead
  *     FAILED_PRECONDITION (9)  a query reads such an index
  *     INVALID_ARGUMENT (3)     a page token is invalid, or an id is empty
  *     LOCKSTEP_BAD_SIZE        an id or an index key is too long

@@ -4,13 +4,6 @@
 #include "statemachine/runtime/managed/tables/internal.h"
 #include "statemachine/runtime/managed/tables/message_json.h"
 
-static struct slice browse_descriptors(const struct managed *managed)
-{
-    const struct lockstep_service *service = managed->definition->service;
-    const struct lockstep_bytes own = managed->tables.schema->descriptors;
-    return slice_of_pair_bytes(own.count == 0 && service != NULL ? service->descriptors : own);
-}
-
 /* Any text that is not a JSON object is shown as the row's error. */
 static struct lockstep_bytes browse_row(struct lockstep_state *state, struct lockstep_bytes id,
                                         struct lockstep_bytes row)
@@ -21,8 +14,7 @@ static struct lockstep_bytes browse_row(struct lockstep_state *state, struct loc
     (void)id;
 
     buffer_clear(&engine->json);
-    const char *problem =
-        message_json_print(browse_descriptors(managed), type, slice_of_pair_bytes(row), &engine->json);
+    const char *problem = message_json_print(engine->descriptors, type, slice_of_pair_bytes(row), &engine->json);
     if (problem != NULL) return lockstep_format(state, "%.*s: %s", SLICE_WHOLE(type), problem);
 
     return bytes_of_slice(slice_of_buffer(&engine->json));

@@ -5,8 +5,8 @@
  *   its repair  if it has a flaw, a row of the type MANAGED_ROW_INDEX_REPAIR with the same name: struct index_repair
  *   the writer  the pair "writer" in the keyspace MANAGED_NOTES: a number that stands for a build of the plugin
  *
- * The repair is a row of its own for the sake of a rollback. A runtime of 0.6 would rebuild an index whose state it does
- * not know, and accept duplicates meanwhile. It sees a verification instead, and its dry run finds the flaw.
+ * The repair is a row of its own for the sake of a rollback. A runtime of 0.6 would rebuild an index whose state it
+ * does not know, and accept duplicates meanwhile. It sees a verification instead, and its dry run finds the flaw.
  *
  * The writer is outside the state's hash, so that two builds that behave alike have equal hashes.
  *

@@ -21,8 +21,8 @@ static struct lockstep_bytes scan_join(struct lockstep_state *state, struct lock
     return (struct lockstep_bytes){joined, head.count + tail.count};
 }
 
-/* The engine's own part of a scan. A wrapper keeps only scan->position between two rows, so this lies in scratch memory,
- * and position.prefix points to its last member. */
+/* The engine's own part of a scan. A wrapper keeps only scan->position between two rows, so this lies in scratch
+ * memory, and position.prefix points to its last member. */
 struct scan_state {
     struct own_writes *writes; /* `own`, or those of an earlier page */
     struct own_writes own;

@@ -131,7 +131,8 @@ static void index_build(struct index_run *run)
     struct index_state *state = &run->record.state;
     const uint64_t before_bytes = managed_usage_bytes(managed);
 
-    /* Commands may add rows after the cursor faster than the steps advance, so a step also visits as many as are new. */
+    /* Commands may add rows after the cursor faster than the steps advance, so a step also visits as many as are
+     * new. */
     const uint64_t rows_left = run->record.cursor.count > 0 ? index_count_rows_left(run) : 0;
     if (rows_left > state->rows_left)
         run->extra_rows = MIN(rows_left - state->rows_left, EXTRA_ROWS_PER_COST * managed->tables.step_cost);

@@ -6,8 +6,8 @@
  * cluster's secret, which all replicas share, and which outlives upgrades and restores.
  *
  * Release 0.6 wrote a checksum and the plain rest. Such tokens may be stored in timers and rows, so they are still
- * read. Anybody can compute one, so a query takes it only if its key exists. A scan never leaves its bounds. The formats
- * need no marker: a token passes the other format's check as rarely as random digits do.
+ * read. Anybody can compute one, so a query takes it only if its key exists. A scan never leaves its bounds. The
+ * formats need no marker: a token passes the other format's check as rarely as random digits do.
  *
  * Thread: the state machine thread. Rule: TB2 complete-or-rejected. */
 #include <xxhash.h>
