@@ -207,24 +207,47 @@ TEST(each_copy_of_an_open_scan_finds_all_rows)
     ck_assert_str_eq(loop.found, "1 2 3 1 2 3 ");
 }
 
+/* Read a page of one row, and return its token. *ret_id is 0 if there is no row. */
+static struct lockstep_bytes read_one(struct lockstep_state *state, struct lockstep_bytes token, unsigned *ret_id)
+{
+    struct lockstep_scan page = {.table = &version.items, .index = &by_group, .page_token = token};
+    *ret_id = lockstep_scan_next(state, &page) ? items_id(state, &page) : 0;
+    return lockstep_scan_token(state, &page);
+}
+
+static enum { PLAIN, LOOKS_AHEAD, LISTS_MEANWHILE, GOES_BACK } paging;
+
+/* The first row keeps its key, so another listing ends its first page there too. Each row moves the second one. */
 static int run_pages(struct lockstep_state *state)
 {
     struct lockstep_bytes token = lockstep_text("");
-    do {
-        struct lockstep_scan page = {.table = &version.items, .index = &by_group, .page_token = token};
-        if (!lockstep_scan_next(state, &page)) break;
+    struct lockstep_bytes first_token = token;
+    unsigned id;
 
-        token = lockstep_scan_token(state, &page);
-        text_append(loop.found, sizeof loop.found, "%u ", items_id(state, &page));
-        raise_rank(state, items_id(state, &page));
+    do {
+        if (paging == LOOKS_AHEAD) (void)read_one(state, token, &id);
+        token = read_one(state, token, &id);
+        if (id == 0) break;
+
+        text_append(loop.found, sizeof loop.found, "%u ", id);
+        if (id == 1) first_token = token;
+        if (id == 1) set_rank(state, 10, 11);
+        set_rank(state, 2, model[2].rank + 6);
+        if (paging == LISTS_MEANWHILE) (void)read_one(state, lockstep_text(""), &id);
     } while (token.count > 0 && loop.visits++ < 10);
+
+    if (paging == GOES_BACK) {
+        (void)read_one(state, first_token, &id);
+        ck_assert_uint_eq(id, 10);
+    }
     return 0;
 }
 
-TEST(the_pages_of_one_call_count_as_one_scan)
+TEST_LOOP(the_pages_of_one_call_count_as_one_scan, PLAIN, GOES_BACK + 1)
 {
     three_rows();
     loop = (struct loop){0};
+    paging = (unsigned)_i;
     action = run_pages;
 
     ck_assert_int_eq(direct_say(&machine, "pages"), 0);

@@ -209,6 +209,9 @@ static int model_run_loop(struct lockstep_state *state)
 
         scan = loop.drawn.scan;
         scan.page_token = token;
+
+        struct lockstep_scan look_ahead = scan;
+        for (unsigned i = roll(4); i > 0; i--) (void)lockstep_scan_next(state, &look_ahead);
     }
     return 0;
 }

@@ -307,6 +307,10 @@ TEST(a_query_takes_a_token_of_release_0_6_only_for_a_key_that_exists)
 {
     ck_assert_int_eq(direct_ask(&machine, after_72_letters), LOCKSTEP_GRPC_INVALID_ARGUMENT);
 
+    wanted_scan.from = lockstep_text("tax-2");
+    expect_next_row(after_72_letters, "tax-222");
+
+    wanted_scan.from = lockstep_text("");
     is_listing = true;
     ck_assert_int_eq(direct_say(&machine, after_72_letters), 0);
     ck_assert_str_eq((const char *)machine.reply, "tax-111");

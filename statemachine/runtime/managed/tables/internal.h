@@ -205,6 +205,21 @@ bool table_scan_next(struct lockstep_state *state, struct lockstep_scan *scan);
 uint64_t table_scan_count(struct lockstep_state *state, struct lockstep_scan *scan);
 struct lockstep_bytes table_scan_token(struct lockstep_state *state, struct lockstep_scan *scan);
 
+static inline bool scan_range_contains(const struct lockstep_range *range, struct lockstep_bytes key)
+{
+    if (key.count < range->prefix.count || memcmp(key.at, range->prefix.at, range->prefix.count) != 0) return false;
+    return entries_compare(&key, &range->from) >= 0 && (range->to.count == 0 || entries_compare(&key, &range->to) < 0);
+}
+
+/* Whether a scan in this direction reaches `key` only after `other`. Every key comes after an empty one. */
+static inline bool scan_key_follows(bool is_reverse, struct lockstep_bytes key, struct lockstep_bytes other)
+{
+    if (other.count == 0) return true;
+
+    const int order = entries_compare(&key, &other);
+    return is_reverse ? order < 0 : order > 0;
+}
+
 /* --- own_writes.c. These functions need an open call, and use its scratch memory. --- */
 
 /* What a scan knows about the rows that its call has changed since the scan began. */
@@ -212,6 +227,7 @@ struct own_writes {
     const struct lockstep_table_spec *table; /* the schema's own */
     const struct lockstep_index_spec *index; /* likewise; NULL = the scan goes by id */
     const struct row_change *const *unread;  /* in the call's list of changes; NULL = the call cannot write */
+    struct lockstep_bytes read_at;           /* the position when the scan last took in a change */
     struct row_visits *slots;                /* a hash table, by id */
     size_t capacity, count;
 };
@@ -237,16 +253,19 @@ void own_writes_record(struct managed *managed, const struct lockstep_table_spec
 void own_writes_read(struct managed *managed, struct own_writes *writes, const struct lockstep_range *position);
 
 /* The scan has reached a key of this row. Returns whether it must pass over that key. */
-bool own_writes_hide(struct managed *managed, struct own_writes *writes, struct lockstep_bytes id);
+bool own_writes_hide(struct managed *managed, struct own_writes *writes, const struct lockstep_range *position,
+                     struct lockstep_bytes id);
 
 /* --- tokens.c. The results lie in the scratch memory of the open call. --- */
 
-/* The token that continues after position->key, followed by a zero byte. Empty if memory has run out. */
-struct lockstep_bytes token_write(struct lockstep_state *state, const struct lockstep_range *position);
+/* The token that continues after position->key, followed by a zero byte. Empty if memory has run out.
+ * page_number  tells apart the tokens of a call that may write; otherwise 0 */
+struct lockstep_bytes token_write(struct lockstep_state *state, const struct lockstep_range *position,
+                                  uint32_t page_number);
 
 /* Set position->key from a token. Returns false if the token is invalid, or has another prefix or direction. */
 bool token_read(struct lockstep_state *state, struct lockstep_bytes token, enum managed_keyspace keyspace,
-                struct lockstep_range *position);
+                struct lockstep_range *position, uint32_t *ret_page_number);
 
 /* --- steps.c --- */
 

@@ -29,6 +29,7 @@ struct row_change {
 struct row_visits {
     const struct row_change *first; /* NULL = the slot is free */
     size_t left;
+    struct lockstep_bytes last_key; /* of the last visit; empty = there was none since the change */
 };
 
 /* --- the list of changes --- */
@@ -100,20 +101,6 @@ static bool visits_resize(struct managed *managed, struct own_writes *writes, si
     return true;
 }
 
-static bool scan_range_contains(const struct lockstep_range *range, struct lockstep_bytes key)
-{
-    if (key.count < range->prefix.count || memcmp(key.at, range->prefix.at, range->prefix.count) != 0) return false;
-    return entries_compare(&key, &range->from) >= 0 && (range->to.count == 0 || entries_compare(&key, &range->to) < 0);
-}
-
-static bool scan_range_has_passed(const struct lockstep_range *range, struct lockstep_bytes key)
-{
-    if (range->key.count == 0) return false;
-
-    const int order = entries_compare(&key, &range->key);
-    return range->reverse ? order >= 0 : order <= 0;
-}
-
 /* How often the scan may still find a row, given its first change. */
 static size_t visits_left(const struct lockstep_range *position, const struct row_change *change)
 {
@@ -125,7 +112,7 @@ static size_t visits_left(const struct lockstep_range *position, const struct ro
         if (!scan_range_contains(position, change->old_keys[i])) continue;
 
         was_in_range = true;
-        if (!scan_range_has_passed(position, change->old_keys[i])) ahead++;
+        if (scan_key_follows(position->reverse, change->old_keys[i], position->key)) ahead++;
     }
 
     /* A row that is moved into the range comes once. */
@@ -137,13 +124,14 @@ void own_writes_read(struct managed *managed, struct own_writes *writes, const s
     for (const struct row_change *change; (change = *writes->unread) != NULL; writes->unread = &change->next) {
         if (change->table != writes->table || change->index != writes->index) continue;
 
+        writes->read_at = position->key;
         const bool is_full = 2 * writes->count >= writes->capacity;
         if (is_full && !visits_resize(managed, writes, writes->capacity > 0 ? 2 * writes->capacity : SLOTS_MIN)) return;
 
         struct row_visits *slot = visits_find(managed, writes, change->id);
         if (slot->first != NULL) continue;
 
-        *slot = (struct row_visits){change, visits_left(position, change)};
+        *slot = (struct row_visits){.first = change, .left = visits_left(position, change)};
         writes->count++;
     }
 }
@@ -163,14 +151,19 @@ static void own_writes_report(struct managed *managed, const struct row_change *
     managed->tables.has_reported_hidden_row = true;
 }
 
-bool own_writes_hide(struct managed *managed, struct own_writes *writes, struct lockstep_bytes id)
+bool own_writes_hide(struct managed *managed, struct own_writes *writes, const struct lockstep_range *position,
+                     struct lockstep_bytes id)
 {
     struct row_visits *slot = visits_find(managed, writes, id);
     if (slot->first == NULL) return false;
+
+    /* A call may read a page again, or look ahead. That is no further visit. */
+    if (slot->last_key.count > 0 && !scan_key_follows(position->reverse, position->key, slot->last_key)) return false;
 
     if (slot->first->is_created) own_writes_report(managed, slot->first);
     if (slot->left == 0) return true;
 
     slot->left--;
+    slot->last_key = position->key;
     return false;
 }

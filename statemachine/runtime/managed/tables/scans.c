@@ -50,32 +50,37 @@ static struct lockstep_bytes scan_state_make(struct managed *managed, struct own
 /* Where a scan was when its call took a token. */
 struct page_end {
     const struct page_end *older;
-    struct lockstep_range position;
+    uint32_t number; /* is in the token */
+    struct lockstep_bytes key;
     struct own_writes *writes;
 };
 
-/* The pages that one call reads count as one scan, or a loop over them would meet the rows that it has moved. */
-static void scan_continue_page(const struct managed *managed, const struct lockstep_scan *scan)
+/* The pages that one call reads count as one scan, or a loop over them would meet the rows that it has moved. A call
+ * that goes back to a page from before its later writes begins a new scan there. */
+static void scan_continue_page(const struct managed *managed, const struct lockstep_scan *scan, uint32_t number)
 {
-    const struct lockstep_range *position = &scan->position;
+    const struct page_end *end = managed->tables.page_ends;
+    while (end != NULL && end->number != number) end = end->older;
 
-    for (const struct page_end *end = managed->tables.page_ends; end != NULL; end = end->older) {
-        if (end->position.reverse != position->reverse || entries_compare(&end->position.key, &position->key) != 0 ||
-            entries_compare(&end->position.prefix, &position->prefix) != 0)
-            continue;
+    /* The token may be one of another call. */
+    if (end == NULL || entries_compare(&end->key, &scan->position.key) != 0) return;
 
-        scan_state_of(scan)->writes = end->writes;
-        return;
-    }
+    const struct lockstep_bytes read_at = end->writes->read_at;
+    const bool goes_back = read_at.count > 0 && scan_key_follows(scan->position.reverse, read_at, end->key);
+    if (!goes_back) scan_state_of(scan)->writes = end->writes;
 }
 
-static void scan_end_page(struct managed *managed, const struct lockstep_scan *scan)
+/* Returns the number of the page; 0 = memory has run out. */
+static uint32_t scan_end_page(struct managed *managed, const struct lockstep_scan *scan)
 {
+    const struct page_end *older = managed->tables.page_ends;
     struct page_end *end = tables_scratch(managed, sizeof *end);
-    if (end == NULL) return;
+    if (end == NULL) return 0;
 
-    *end = (struct page_end){managed->tables.page_ends, scan->position, scan_state_of(scan)->writes};
+    *end = (struct page_end){older, older != NULL ? older->number + 1 : 1, scan->position.key,
+                             scan_state_of(scan)->writes};
     managed->tables.page_ends = end;
+    return end->number;
 }
 
 /* --- opening --- */
@@ -163,13 +168,15 @@ bool table_scan_open(struct lockstep_state *state, struct lockstep_scan *scan)
                                       .reverse = scan->reverse};
     if (scan->to.count > 0) position.to = scan_join(state, all.prefix, scan->to);
 
-    if (scan->page_token.count > 0 && !token_read(state, scan->page_token, scan_keyspace(scan), &position))
+    uint32_t page_number = 0;
+    if (scan->page_token.count > 0 &&
+        !token_read(state, scan->page_token, scan_keyspace(scan), &position, &page_number))
         managed_call_refuse(call, LOCKSTEP_GRPC_INVALID_ARGUMENT,
                             "the page token is invalid, or belongs to another request");
     if (call->failure != 0) return false;
 
     scan->position = position;
-    if (writes.unread != NULL && position.key.count > 0) scan_continue_page(managed, scan);
+    if (writes.unread != NULL && page_number != 0) scan_continue_page(managed, scan, page_number);
     return true;
 }
 
@@ -217,7 +224,7 @@ static bool scan_advance(struct managed *managed, struct own_writes *writes, str
 
         const struct lockstep_bytes id =
             writes->index != NULL ? entry_id(position) : bytes_after(position->key, strlen(writes->table->name) + 1);
-        if (writes->count > 0 && own_writes_hide(managed, writes, id)) continue;
+        if (writes->count > 0 && own_writes_hide(managed, writes, position, id)) continue;
 
         *ret_id = id;
         return true;
@@ -263,11 +270,12 @@ struct lockstep_bytes table_scan_token(struct lockstep_state *state, struct lock
     if (!table_scan_open(state, scan) || scan->position.key.count == 0) return lockstep_text("");
 
     const struct own_writes *writes = scan_state_of(scan)->writes;
-    if (writes->unread != NULL) scan_end_page(managed, scan);
+    const uint32_t page_number = writes->unread != NULL ? scan_end_page(managed, scan) : 0;
 
     struct index index;
     const bool may_be_stale = scan_may_be_stale(managed, writes, &index);
     for (struct lockstep_range following = scan->position; map->next(map, scan_keyspace(scan), &following);)
-        if (!may_be_stale || !entry_is_stale(managed, &index, &following)) return token_write(state, &scan->position);
+        if (!may_be_stale || !entry_is_stale(managed, &index, &following))
+            return token_write(state, &scan->position, page_number);
     return lockstep_text("");
 }

@@ -19,11 +19,13 @@
 #include "statemachine/runtime/managed/tables/siv.h"
 
 enum {
-    /* The rest is followed by TOKEN_END and zeros, up to a multiple of this size. So the tokens of most indexes all
-     * have one length, which says nothing about a key. */
+    /* The rest is followed by TOKEN_END, the page number, and zeros up to a multiple of this size. So the tokens of most
+     * indexes all have one length, which says nothing about a key. */
     TOKEN_PADDED_BYTES = 64,
     TOKEN_END = 0x80,
-    TOKEN_BYTES_MAX = SIV_TAG_BYTES + LOCKSTEP_STATE_KEY_BYTES_MAX + TOKEN_PADDED_BYTES,
+    TOKEN_DIGIT_BITS = 7, /* of a byte of the page number, so that none equals TOKEN_END; the lowest comes first */
+    TOKEN_DIGITS_MAX = 5,
+    TOKEN_BYTES_MAX = SIV_TAG_BYTES + LOCKSTEP_STATE_KEY_BYTES_MAX + 2 * TOKEN_PADDED_BYTES,
     TOKEN_CHECKSUM_BYTES = sizeof(uint64_t), /* of release 0.6 */
 };
 static_assert(SIV_SECRET_BYTES == LOCKSTEP_SECRET_BYTES, "the key depends on the whole secret");
@@ -42,17 +44,21 @@ static struct siv_associated_data token_associated_data(const struct lockstep_ra
     return (struct siv_associated_data){parts, 2};
 }
 
-struct lockstep_bytes token_write(struct lockstep_state *state, const struct lockstep_range *position)
+struct lockstep_bytes token_write(struct lockstep_state *state, const struct lockstep_range *position,
+                                  uint32_t page_number)
 {
+    const size_t number_bytes = page_number != 0 ? TOKEN_DIGITS_MAX : 0;
     const struct lockstep_bytes rest = bytes_after(position->key, position->prefix.count);
-    const size_t text_bytes = (rest.count / TOKEN_PADDED_BYTES + 1) * TOKEN_PADDED_BYTES;
+    const size_t text_bytes = ((rest.count + number_bytes) / TOKEN_PADDED_BYTES + 1) * TOKEN_PADDED_BYTES;
     const size_t digits = 2 * (SIV_TAG_BYTES + text_bytes);
     char *token = lockstep_scratch(state, digits + 1);
     if (token == NULL) return lockstep_text("");
 
     uint8_t message[TOKEN_BYTES_MAX];
     memset(message + SIV_TAG_BYTES, 0, text_bytes);
-    *copy_bytes(message + SIV_TAG_BYTES, rest.at, rest.count) = TOKEN_END;
+    uint8_t *end = copy_bytes(message + SIV_TAG_BYTES, rest.at, rest.count);
+    *end++ = TOKEN_END;
+    for (; page_number != 0; page_number >>= TOKEN_DIGIT_BITS) *end++ = page_number % TOKEN_END;
 
     struct lockstep_bytes parts[2];
     const struct siv_key key = token_key(state);
@@ -75,7 +81,7 @@ static bool token_set_key(struct lockstep_state *state, struct lockstep_bytes re
 }
 
 static bool token_read_encrypted(struct lockstep_state *state, struct lockstep_bytes token,
-                                 struct lockstep_range *position)
+                                 struct lockstep_range *position, uint32_t *ret_page_number)
 {
     uint8_t message[TOKEN_BYTES_MAX];
     if (token.count / 2 <= SIV_TAG_BYTES || !text_parse_hex(token.at, token.count, message)) return false;
@@ -87,7 +93,11 @@ static bool token_read_encrypted(struct lockstep_state *state, struct lockstep_b
 
     const uint8_t *text = message + SIV_TAG_BYTES;
     const uint8_t *end = memrchr(text, TOKEN_END, text_bytes);
-    return end != NULL && token_set_key(state, (struct lockstep_bytes){text, (size_t)(end - text)}, position);
+    if (end == NULL) return false;
+
+    for (const uint8_t *digit = text + text_bytes - 1; digit > end; digit--)
+        *ret_page_number = *ret_page_number << TOKEN_DIGIT_BITS | *digit;
+    return token_set_key(state, (struct lockstep_bytes){text, (size_t)(end - text)}, position);
 }
 
 static bool token_read_plain(struct lockstep_state *state, struct lockstep_bytes token, struct lockstep_range *position)
@@ -103,13 +113,16 @@ static bool token_read_plain(struct lockstep_state *state, struct lockstep_bytes
 }
 
 bool token_read(struct lockstep_state *state, struct lockstep_bytes token, enum managed_keyspace keyspace,
-                struct lockstep_range *position)
+                struct lockstep_range *position, uint32_t *ret_page_number)
 {
+    *ret_page_number = 0;
     if (token.count / 2 > TOKEN_BYTES_MAX) return false;
-    if (token_read_encrypted(state, token, position)) return true;
+    if (token_read_encrypted(state, token, position, ret_page_number)) return true;
     if (!token_read_plain(state, token, position)) return false;
 
-    /* If a query began at any key of its client's choice, that client could find each row's key by bisection. */
+    /* If a query began at any key of its client's choice, that client could find each row's key by bisection. Whether
+     * a key outside the range exists must not show either. */
     const struct managed_call *call = &managed_of_state(state)->call;
-    return call->may_change || call->map->get(call->map, keyspace, position->key).at != NULL;
+    if (call->may_change || !scan_range_contains(position, position->key)) return true;
+    return call->map->get(call->map, keyspace, position->key).at != NULL;
 }
