@@ -116,6 +116,11 @@ struct runtime_check {
     uint8_t cursor[2 * LOCKSTEP_STATE_KEY_BYTES_MAX];
 };
 
+struct unreadable_rows {
+    uint64_t count;
+    uint64_t hash; /* of their keys */
+};
+
 /* The first answer to a message. The reply is valid until the next command. */
 struct runtime_answer {
     uint64_t index, position;
@@ -173,9 +178,8 @@ struct lockstep_runtime {
     int (*check_rows)(void *machine, struct runtime_check *check);
 
     /* Since 0.7. If check_rows() is complete and yet rejects the upgrade, its only reason is that some rows cannot be
-     * decoded. Returns a hash of their keys, which is not 0. The node lets the upgrade pass if the active version has
-     * the same result. */
-    uint64_t (*hash_unreadable_rows)(void *machine);
+     * decoded. The node may let the upgrade pass if the active version cannot decode them either. */
+    struct unreadable_rows (*describe_unreadable_rows)(void *machine);
 };
 
 #define RUNTIME_NO_METHOD                                                                                              \

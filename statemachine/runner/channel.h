@@ -191,8 +191,8 @@ struct channel_board {
     _Atomic uint64_t service_bytes; /* of channel.service, set before RUNNER_STARTED; 0 = there is no service */
     char linkage_warning[256];      /* in a dry run: from linkage_describe(), set before RUNNER_STARTED */
     _Atomic uint64_t restore_ns;    /* how long the snapshot took to restore; set before RUNNER_STARTED */
-    _Atomic uint64_t checked_rows, check_total; /* the progress of setup.checks_work */
-    _Atomic uint64_t unreadable_hash;           /* of the rows that the check could not decode; 0 = there are none */
+    _Atomic uint64_t checked_rows, check_total;         /* the progress of setup.checks_work */
+    _Atomic uint64_t unreadable_count, unreadable_hash; /* the fields of struct unreadable_rows */
     char check_warning[384];
     char fork_failure[192];
     char restore_warning[384], restore_risk[384]; /* from lockstep_reader.warn(); set before RUNNER_STARTED */

@@ -11,10 +11,12 @@
 static bool runner_reports_unreadable_rows(struct runner *runner)
 {
     if (!runner->setup.is_examined || !runner->check.is_complete ||
-        !LOCKSTEP_HAS(runner->runtime, hash_unreadable_rows))
+        !LOCKSTEP_HAS(runner->runtime, describe_unreadable_rows))
         return false;
 
-    board_set(&runner->board->unreadable_hash, runner->runtime->hash_unreadable_rows(runner->machine));
+    const struct unreadable_rows rows = runner->runtime->describe_unreadable_rows(runner->machine);
+    board_set(&runner->board->unreadable_count, rows.count);
+    board_set(&runner->board->unreadable_hash, rows.hash);
     return true;
 }
 

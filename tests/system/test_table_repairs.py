@@ -34,6 +34,10 @@ class Repairs(MachineCase):
         self.assertIn("warning: user/c is not a valid row", shown)
         self.wait(lambda: "index user.name: user/c is not a valid row" in self.lockstep("dead-letters"))
 
+        self.lockstep("propose", "e eve#")
+        shown = self.lockstep("machine", "upgrade", self.version("third", "!$"), "--confirm", "system")
+        self.assertIn("the active version fails too: it cannot read 2 rows", shown)
+
         self.lockstep("propose", "c cy")
         self.assertEqual([self.owner(name) for name in ("ada", "cy", "cy!")], ["a", "c", "nobody"])
         self.assertIn("unique index", self.lockstep("propose", "d ada", code=5))

@@ -46,7 +46,7 @@ struct node_dry_run {
     struct child *control;   /* runs the current version, and checks the rows of `original` */
     struct control_result {
         enum { CONTROL_NOT_NEEDED, CONTROL_NEEDED, CONTROL_DONE } progress;
-        uint64_t unreadable_hash;     /* as on the board */
+        struct unreadable_rows unreadable;
         char why[NODE_WHY_BYTES_MAX]; /* why the current version has rejected its own rows; "" = it has not */
     } control_result;
     enum dry_run_phase phase;              /* of the started candidate */
@@ -215,6 +215,11 @@ static bool dry_run_checks_rows(const struct child *child)
     return child_runs(child) && child->plan.checks_work && (child->channel.board->flags & RUNNER_CHECKED) == 0;
 }
 
+static struct unreadable_rows dry_run_unreadable_rows(const struct child *child)
+{
+    return (struct unreadable_rows){child->channel.board->unreadable_count, child->channel.board->unreadable_hash};
+}
+
 /* Lets the active version check its own rows if that is needed, and returns false while that goes on. */
 static bool dry_run_control_is_over(struct apply *apply)
 {
@@ -230,9 +235,9 @@ static bool dry_run_control_is_over(struct apply *apply)
     if (t->control == NULL) t->control = node_child_open(apply, &plan);
 
     if (child_has_ended(t->control)) {
-        if (child_is_blamed(t->control)) snprintf(result->why, sizeof result->why, "%s", t->control->why);
+        if (fault_is_refusal(t->control->fault)) snprintf(result->why, sizeof result->why, "%s", t->control->why);
     } else if (child_runs(t->control) && !dry_run_checks_rows(t->control)) {
-        result->unreadable_hash = t->control->channel.board->unreadable_hash;
+        result->unreadable = dry_run_unreadable_rows(t->control);
     } else {
         t->details.checking_ns += apply->passed_ns;
         return false;
@@ -516,9 +521,9 @@ static bool dry_run_has_checked_rows(struct apply *apply)
 static bool dry_run_tolerates_unreadable_rows(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
-    const uint64_t hash = t->candidate->channel.board->unreadable_hash;
+    const struct unreadable_rows rows = dry_run_unreadable_rows(t->candidate);
     struct control_result *control = &t->control_result;
-    if (hash == 0 || hash == control->unreadable_hash) return true;
+    if (rows.count == 0 || rows.hash == control->unreadable.hash) return true;
 
     if (control->progress == CONTROL_NOT_NEEDED) {
         control->progress = CONTROL_NEEDED;
@@ -527,7 +532,11 @@ static bool dry_run_tolerates_unreadable_rows(struct apply *apply)
         return false;
     }
 
-    /* A runtime of 0.6 fails at the first such row, so the operator must compare. */
+    /* The operator must judge whether fewer rows are a subset. A runtime of 0.6 only names the first one. */
+    if (rows.count < control->unreadable.count)
+        snprintf(control->why, sizeof control->why, "it cannot read %s rows",
+                 text_write_count(control->unreadable.count).text);
+
     if (control->why[0] != 0) {
         DRY_RUN_NOTE(t->details.risks, "the new version cannot read every row: %s; the active version fails too: %s",
                      t->details.warning, control->why);

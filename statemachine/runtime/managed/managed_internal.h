@@ -254,7 +254,7 @@ void managed_events_release(struct managed *managed);
 
 /* Members of struct lockstep_runtime. */
 int managed_check_rows(void *machine, struct runtime_check *ret);
-uint64_t managed_hash_unreadable_rows(void *machine);
+struct unreadable_rows managed_describe_unreadable_rows(void *machine);
 
 /* --- operator.c: the methods of workers and operators (MS8) --- */
 

@@ -98,8 +98,8 @@ int managed_check_rows(void *machine, struct runtime_check *ret)
     return ret->is_complete ? tables_finish_check(managed, ret) : 0;
 }
 
-uint64_t managed_hash_unreadable_rows(void *machine)
+struct unreadable_rows managed_describe_unreadable_rows(void *machine)
 {
     const struct managed *managed = machine;
-    return managed->tables.unreadable_keys_hash | 1;
+    return managed->tables.unreadable;
 }

@@ -42,9 +42,9 @@ static void check_load_table(const struct check_step *step, struct checked_table
 static void check_count_unreadable(const struct check_step *step, struct lockstep_bytes key)
 {
     struct table_engine *engine = &step->managed->tables;
-    engine->unreadable_keys_hash += XXH3_64bits(key.at, key.count);
+    engine->unreadable.hash += XXH3_64bits(key.at, key.count);
     step->pass->has_unreadable_row = true;
-    if (engine->unreadable_rows++ == 0) memcpy(engine->first_unreadable, step->why, sizeof step->why);
+    if (engine->unreadable.count++ == 0) memcpy(engine->first_unreadable, step->why, sizeof step->why);
 }
 
 static bool check_entries(struct check_step *step, const struct checked_table *checked, size_t number,
@@ -180,10 +180,10 @@ int tables_check_rows(struct managed *managed, struct runtime_check *ret)
 int tables_finish_check(const struct managed *managed, struct runtime_check *ret)
 {
     const struct table_engine *engine = &managed->tables;
-    if (engine->unreadable_rows == 0) return 0;
+    if (engine->unreadable.count == 0) return 0;
 
     snprintf(ret->text, sizeof ret->text, "%s", engine->first_unreadable);
-    if (engine->unreadable_rows > 1)
-        text_append(ret->text, sizeof ret->text, " (%" PRIu64 " rows cannot be read)", engine->unreadable_rows);
+    if (engine->unreadable.count > 1)
+        text_append(ret->text, sizeof ret->text, " (%" PRIu64 " rows cannot be read)", engine->unreadable.count);
     return LOCKSTEP_EINVAL;
 }

@@ -70,7 +70,7 @@ struct table_engine {
     char finding[WHY_BYTES]; /* what the steps during the upgrade have found; "" = nothing */
     uint64_t newly_indexed;  /* a bit for each table to which the upgrade adds an index */
     struct table_pass pass;
-    uint64_t unreadable_rows, unreadable_keys_hash;
+    struct unreadable_rows unreadable;
     char first_unreadable[WHY_BYTES];
 };
 
