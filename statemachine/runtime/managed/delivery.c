@@ -292,7 +292,6 @@ void managed_tick(struct managed *managed, bool follows_skip)
 
     const struct search before = managed->counts.search;
     managed->tick_first_change = managed->call.change_count;
-    indexes_begin_tick(managed);
     background_tick(&managed->background, follows_skip);
 
     const struct search *search = &managed->counts.search;

@@ -333,6 +333,8 @@ TEST(tables_keep_their_promises_after_every_call)
     model_repair();
     items_upgrade(ALL);
     complete &= ~(unsigned)CODE;
+    model_check();
+
     machine.time_ns += BACKGROUND_RETRY_NS;
     while (items_have_work()) {
         machine.time_ns += LOCKSTEP_SECONDS(1);
