@@ -572,14 +572,14 @@ class ExtendedSuites(EquippedHost):
     def test_the_parts_of_seeds_share_the_time_budget(self):
         shutil.rmtree(self.tree / "extensions")
         (self.tree / "extensions/a").mkdir(parents=True)
-        (self.tree / "extensions/a/dev.sh").write_text("simulated_upgrades+=(seventh=path)\n")
+        (self.tree / "extensions/a/dev.sh").write_text("simulated_upgrades+=(another=path)\n")
 
         # The other parts take no time here, so the simulations get all of it.
-        for minutes, simulations in ((1, [1]), (4, [2, 1, 1]), (30, [10, 3, 3, 3, 3, 3, 3, 2])):
+        for minutes, simulations in ((1, [1]), (4, [2, 1, 1]), (30, [10, 3, 3, 3, 3, 2, 2, 2, 2])):
             output = self.long("seeds", "--minutes", str(minutes))
             self.assertEqual(self.numbers(r"--seconds (\d+)"), [9 * minutes, 18 * minutes])
             self.assertEqual(self.numbers(r"--minutes (\d+)"), simulations)
-            self.assertEqual(output.count("no time was left"), 8 - len(simulations))
+            self.assertEqual(output.count("no time was left"), 9 - len(simulations))
 
     def test_endurance_runs_the_tests_of_a_large_state_only_if_they_fit(self):
         self.assertIn("not finished: the tests of a large state", self.long("endurance", "--minutes", "20"))
