@@ -46,6 +46,7 @@ class Repairs(MachineCase):
     def test_replicas_that_start_a_substitute_at_different_positions_agree(self):  # TB3
         broken, fixed = self.version("broken", "!"), self.version("fixed", "!#")
         self.start(broken, nodes=3)
+        self.lockstep("propose", "-", stdin="".join(f"{letter} user-{letter}\n" for letter in "efghijklmnop").encode())
         for name, row in (("n1", "b bob"), ("n2", "c cy")):
             self.lockstep("member", "snapshot", name)
             self.lockstep("propose", row)
@@ -59,6 +60,8 @@ class Repairs(MachineCase):
         self.lockstep("propose", "d dee")
         self.wait_level()
         self.assertEqual(self.owner("cy"), "c")
+        for node in self.nodes.nodes:
+            self.assertNotRegex(node.output.read_text(), "replay_differs|state_diverged|states_disagree")
 
 
 if __name__ == "__main__":

@@ -30,7 +30,9 @@ static bool name_keys(struct lockstep_index_keys *keys, const void *name)
 
 static const struct lockstep_index_spec by_name = {.name = "name", .keys = name_keys, .is_unique = true};
 static const struct lockstep_table_spec users = {.name = "user", .decode = name_decode, .indexes = {&by_name}};
-static const struct lockstep_schema schema = {.size = sizeof schema, .tables = {&users}};
+
+/* With tiny steps, even a few rows are verified in ticks, and not within the restore. */
+static const struct lockstep_schema schema = {.size = sizeof schema, .tables = {&users}, .step_cost = 1};
 
 /* A row ends with a zero byte. */
 static int names_apply(struct lockstep_state *state, struct lockstep_bytes command)
