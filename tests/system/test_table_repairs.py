@@ -9,7 +9,7 @@ from test_machine import MachineCase, build, sha256
 class Repairs(MachineCase):
     def version(self, name, invalid, text=1):
         source = settings.SOURCE / "tests/system/tables/names.c"
-        return build(source, f"{self.directory}/{name}.so", f'-DINVALID="{invalid}"', f'-DVERSION="{text}"')
+        return build(source, f"{self.directory}/{name}.so", f'-DINVALID="{invalid}"', f'-DVERSION_TEXT="{text}"')
 
     def start(self, plugin, nodes):
         self.nodes = self.cluster(nodes=nodes, machine=plugin)

@@ -9,8 +9,8 @@
 #ifndef INVALID
 #define INVALID ""
 #endif
-#ifndef VERSION
-#define VERSION "1"
+#ifndef VERSION_TEXT
+#define VERSION_TEXT "1"
 #endif
 
 static void *name_decode(const struct lockstep_table_spec *table, struct lockstep_bytes row)
@@ -56,8 +56,8 @@ static int names_query(struct lockstep_state *state, struct lockstep_bytes name)
 /* Like that of the templates, this rejects the state of a later version. */
 static int names_convert(struct lockstep_state *state, const char *from_version)
 {
-    return strcmp(from_version, VERSION) < 0 ? 0 : lockstep_reject(state, 1, "unknown version");
+    return strcmp(from_version, VERSION_TEXT) < 0 ? 0 : lockstep_reject(state, 1, "unknown version");
 }
 
-LOCKSTEP_MANAGED("names", VERSION, .convert = names_convert, .apply = names_apply, .query = names_query,
+LOCKSTEP_MANAGED("names", VERSION_TEXT, .convert = names_convert, .apply = names_apply, .query = names_query,
                  .schema = &schema);

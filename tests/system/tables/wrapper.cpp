@@ -2,7 +2,6 @@
 // wrapper.cpp - the parts of lockstep/table.hpp that the guide does not run, for test_tables.py. Each command is a word.
 #include <lockstep/table.hpp>
 
-#include <format>
 #include <ranges>
 
 #include "cases.hpp"
@@ -130,7 +129,11 @@ static std::string ReadAfterChanges(lockstep::Keys keys)
     keys.after = keys.after.substr(38);
 
     const std::vector<std::string> reuse(8, std::string(40, '?'));
+#ifdef __cpp_lib_format
     return std::format("{:.2},{:.2},{}", first, of_copy, keys.after);
+#else /* the C++ library of Debian 12 */
+    return std::string(first.substr(0, 2)) + "," + std::string(of_copy.substr(0, 2)) + "," + std::string(keys.after);
+#endif
 }
 
 // A range views in place whatever is not a temporary, and a scan has its own copy. Nothing is moved from.
@@ -147,7 +150,7 @@ static int UseViews(State state)
     const auto scan = state.scan({.prefix = name});
     name[0] = '?';
 
-    for (const auto &[key, value] : scan) state.reply(std::format("{}={},", key, value));
+    for (const auto &[key, value] : scan) state.reply(std::string(key) + "=" + std::string(value) + ",");
     return state.reply(ReadAfterChanges({.prefix = std::string(40, 'p'), .after = std::string(40, 'a')}));
 }
 
