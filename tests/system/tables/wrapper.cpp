@@ -146,6 +146,7 @@ static int UseViews(State state)
         if (member.data() != name.data()) return state.reply("copied");
     if (std::hash<lockstep::Bound>()(keys.to) != std::hash<std::string_view>()(view)) return state.reply("other hash");
 
+    /* NOLINTNEXTLINE(bugprone-use-after-move): this checks that put() moves nothing. */
     state.put(name, std::move(name));
     const auto scan = state.scan({.prefix = name});
     name[0] = '?';
