@@ -227,6 +227,7 @@ class Tutorial(Reader):
     def test_the_pages_build_the_example_and_restore_it_on_three_hosts(self):
         self.add_hosts()
         for page in sorted(settings.SOURCE.glob("docs/tutorial/*.md")):
+            self.restart_hang_timer()  # the pages compile for minutes in all, which is no hang
             self.follow(page)
         self.check_permissions()
         self.stop_terminals()

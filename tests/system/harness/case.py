@@ -27,10 +27,13 @@ def full_length_only(test):
 
 
 class Case(unittest.TestCase):
-    def run(self, result=None):
-        """If the test hangs, print the stack of every thread and exit."""
+    def restart_hang_timer(self):
+        """If the test hangs from now on, print the stack of every thread and exit."""
         if not settings.FULL:
             faulthandler.dump_traceback_later(settings.HANG_SECONDS, exit=True)
+
+    def run(self, result=None):
+        self.restart_hang_timer()
         self._result = result if result is not None else self.defaultTestResult()
         self._troubles = len(self._result.failures) + len(self._result.errors)
         try:

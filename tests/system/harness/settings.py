@@ -81,4 +81,4 @@ def timeout(seconds):
     return seconds * (4 if SLOW else 2)
 
 
-HANG_SECONDS = timeout(150)  # limit for one test, except at full length; longer than any single wait
+HANG_SECONDS = timeout(150)  # limit for a test or a page, except at full length; longer than any single wait
