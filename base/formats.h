@@ -47,11 +47,11 @@ enum {
     FORMAT(BACKUP_LOG, 200, 200),    /* storage/backup/archive.h */
 
     /* Records that are stored in both kinds of files, and also sent to peers. */
-    FORMAT(ENTRY, 200, 200),          /* proto/log/entry.h */
+    FORMAT(ENTRY, 700, 200),          /* proto/log/entry.h */
     FORMAT(CONFIGURATION, 600, 200),  /* storage/configuration.c */
     FORMAT(BOOTSTRAP, 200, 200),      /* storage/directory/identity.c */
     FORMAT(SNAPSHOT_STATE, 400, 400), /* statemachine/runner/snapshot.c */
-    FORMAT(SESSIONS, 600, 200),       /* statemachine/runner/session_state.c, statemachine/runner/keys.c */
+    FORMAT(SESSIONS, 700, 600),       /* statemachine/runner/session_state.c, statemachine/runner/keys.c */
 
     /* Between running processes. PEER_HEADER also covers the fields and the body of its message. */
     FORMAT(PEER_HEADER, 200, 200),  /* proto/peer/header.h, transport/peer_message.h */

@@ -141,6 +141,9 @@ enum runtime_key {
     RUNTIME_KEY_SHARE_NEAR, /* as RUNTIME_KEY_NEW, and the client has used half of its share of keys */
     RUNTIME_KEY_SHARE_USED, /* the runtime must not get the command, and no copy of it was applied */
     RUNTIME_KEY_TOO_OLD,    /* the runtime must not get the command, and no copy was applied in the last minute */
+    /* Another client has sent the command, so the answer has a code but no reply. Below format level 700, the runner takes this for
+     * RUNTIME_KEY_NEW, as version 0.6 does, so the runtime must then reject the command. */
+    RUNTIME_KEY_OF_OTHER_CLIENT,
 };
 
 enum runtime_kind { RUNTIME_NONE, RUNTIME_MANAGED, RUNTIME_ENTITIES };

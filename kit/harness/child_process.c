@@ -597,7 +597,7 @@ bool child_process_add_command(struct child_process *child, enum pb_kind kind, c
 {
     const struct command_header command = {.bytes = (uint32_t)payload.size,
                                            .kind = (uint16_t)kind,
-                                           .client_bytes = (uint16_t)(client[0] != 0 ? strlen(client) + 1 : 0)};
+                                           .client_bytes = (uint8_t)(client[0] != 0 ? strlen(client) + 1 : 0)};
     size_t bytes = ENTRY_HEADER_BYTES + command_bytes(payload.size + command.client_bytes);
     if (bytes > ENTRY_BYTES_MAX) return child_process_fail(child, "the command is too long for a log entry");
     if (child->pid == 0) return false;

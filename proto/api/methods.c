@@ -147,7 +147,7 @@ struct pb_error pb_error_of(int32_t code, struct slice reply)
     if (!pb_read(reply, &error) || error.message.size == 0) {
         /* Decoding an empty message resets any fields that the failed attempt has set. */
         (void)pb_read(slice_of(""), &error);
-        error.message = slice_of("the reason is no longer kept, or cannot be read");
+        error.message = slice_of("the reason is no longer kept, belongs to another client, or cannot be read");
     }
     error.code = (uint32_t)code;
     return error;

@@ -35,7 +35,7 @@ static uint32_t header_crc(const struct entry_header *header)
 size_t command_write(uint8_t *at, const struct command_header *header, const void *payload, const char *client)
 {
     lk_assert(header->bytes <= ENTRY_BYTES_MAX);
-    const size_t used = header->bytes + header->client_bytes;
+    const size_t used = command_content_bytes(header);
     const size_t bytes = command_bytes(used);
 
     memcpy(at, header, sizeof *header);
@@ -63,7 +63,7 @@ void entry_seal(uint8_t *entry, struct entry_header *header)
     lk_assert(header->bytes % 8 == 0);
 
     header->magic = ENTRY_MAGIC;
-    header->version = FORMAT_WRITTEN(ENTRY, FORMAT_LEVEL_MIN);
+    header->version = FORMAT_WRITTEN(ENTRY, header->version);
     header->body_crc = crc32c(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES);
     header->header_crc = header_crc(header);
     memcpy(entry, header, sizeof *header);
@@ -94,7 +94,7 @@ int entry_header_read(const uint8_t *at, size_t capacity, struct entry_header *r
 }
 
 /* Check that exactly `count` commands fill these `capacity` bytes. */
-static int commands_check(const uint8_t *at, size_t capacity, uint32_t count)
+static int commands_check(const uint8_t *at, size_t capacity, uint32_t count, uint16_t version)
 {
     for (; count > 0; count--) {
         if (capacity < COMMAND_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
@@ -102,7 +102,11 @@ static int commands_check(const uint8_t *at, size_t capacity, uint32_t count)
         memcpy(&command, at, sizeof command);
 
         if (command.bytes > capacity - COMMAND_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
-        size_t used = command.bytes + command.client_bytes; /* cannot overflow: command.bytes was checked above */
+        if (command.shared_key_bytes != 0 &&
+            (command.shared_key_bytes != COMMAND_SHARED_KEY_BYTES || version < ENTRY_VERSION_WITH_SHARED_KEYS))
+            return LOCKSTEP_ECORRUPT;
+
+        size_t used = command_content_bytes(&command);
         size_t bytes = command_bytes(used);
         if (bytes > capacity) return LOCKSTEP_ECORRUPT;
         if (!command_client_is_valid(at + COMMAND_HEADER_BYTES + command.bytes, command.client_bytes))
@@ -126,7 +130,7 @@ int entry_body_check(const uint8_t *entry, const struct entry_header *header)
     if (crc32c(body, body_bytes) != header->body_crc) return LOCKSTEP_ECORRUPT;
 
     switch (header->type) {
-    case ENTRY_COMMANDS: return commands_check(body, body_bytes, header->count);
+    case ENTRY_COMMANDS: return commands_check(body, body_bytes, header->count, header->version);
     case ENTRY_SNAPSHOT:
     case ENTRY_REPLY_RESET:
     case ENTRY_TERM: return header->count == 0 && body_bytes == 0 ? 0 : LOCKSTEP_ECORRUPT;

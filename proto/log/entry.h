@@ -7,10 +7,12 @@
  *   32 term u64         40 time_ns u64                   48 first_position u64
  *   56 group u32        60 previous_crc u32 (header_crc of the previous entry)
  *
- * A command is a 32-byte header, its payload and its client's name, padded with zeros to a multiple of 8. The zeros are
- * checked.
- *    0 bytes u32 (of the payload)  4 kind u16  6 client_bytes u16  8 session u64  16 seq u64  24 zero u64
- * client_bytes includes the name's final zero. It is 0 for a command without a name.
+ * A command is a 32-byte header, its payload, its client's name and the shared id of its idempotency key, padded with
+ * zeros to a multiple of 8. The zeros are checked.
+ *    0 bytes u32 (of the payload)  4 kind u16  6 client_bytes u8  7 shared_key_bytes u8  8 session u64  16 seq u64
+ *   24 zero u64
+ * client_bytes includes the name's final zero. It is 0 for a command without a name. shared_key_bytes is 0 or 16. Only
+ * an entry of version 700 has shared ids, which statemachine/runner/key_id.h describes.
  * A command without a session may still have a seq, by which a forwarding follower recognises the command.
  *
  * A header is copied, checked, and only the copy is used. Nothing after a failed check is parsed.
@@ -33,6 +35,8 @@ enum {
     ENTRY_HEADER_BYTES = 64,
     COMMAND_HEADER_BYTES = 32,
     COMMAND_CLIENT_BYTES_MAX = 64,
+    COMMAND_SHARED_KEY_BYTES = 16,
+    ENTRY_VERSION_WITH_SHARED_KEYS = 700,
     /* No larger entry is accepted. The configuration can only lower the limit for new entries. */
     ENTRY_BYTES_MAX = 4 << 20,
 };
@@ -119,7 +123,8 @@ _Static_assert(sizeof(struct entry_header) == ENTRY_HEADER_BYTES, "the struct mu
 struct command_header {
     uint32_t bytes;
     uint16_t kind;
-    uint16_t client_bytes;
+    uint8_t client_bytes;
+    uint8_t shared_key_bytes;
     uint64_t session;
     uint64_t seq;
     uint64_t mark; /* 0 in the log; marks a skipped command in the state machine's copy */
@@ -143,22 +148,42 @@ struct command_view {
     log_position position;
 };
 
-/* Size of a command with this many bytes of payload and name in an entry, with header and padding. */
+/* The bytes between a command's header and its padding. */
+static inline size_t command_content_bytes(const struct command_header *header)
+{
+    return (size_t)header->bytes + header->client_bytes + header->shared_key_bytes;
+}
+
+/* Size of a command with this many bytes of content in an entry, with header and padding. */
 static inline size_t command_bytes(size_t payload_bytes)
 {
     return COMMAND_HEADER_BYTES + ((payload_bytes + 7) & ~(size_t)7);
 }
 
 /* Write a command into an entry's body, with header->client_bytes of the client's name. `at` needs space for
- * command_bytes(header->bytes + header->client_bytes). Returns the number of bytes written. */
+ * command_bytes(command_content_bytes(header)). Returns the number of bytes written. */
 size_t command_write(uint8_t *at, const struct command_header *header, const void *payload, const char *client);
+
+/* Complete the command that command_write() has written at `at` with its shared id, if the header announces one. */
+static inline void command_write_shared_key(uint8_t *at, const struct command_header *header, const void *id)
+{
+    if (header->shared_key_bytes != 0)
+        memcpy(at + COMMAND_HEADER_BYTES + header->bytes + header->client_bytes, id, COMMAND_SHARED_KEY_BYTES);
+}
+
+/* The shared id of a command's idempotency key, which may be unaligned; NULL = there is none. */
+static inline const uint8_t *command_shared_key(const struct command_view *command)
+{
+    const struct command_header *header = &command->header;
+    return header->shared_key_bytes != 0 ? command->payload + header->bytes + header->client_bytes : NULL;
+}
 
 /* Whether these bytes are a client's name with its final zero, or no bytes at all. A name is printable ASCII without
  * spaces. */
 bool command_client_is_valid(const void *client, size_t client_bytes);
 
-/* Complete an entry whose body is already in place, following the header. The function sets magic, version and both
- * checksums and writes the header; the caller has set all other fields. */
+/* Complete an entry whose body is already in place, following the header. The function sets magic and both
+ * checksums and writes the header; the caller has set all other fields. A version of 0 becomes the oldest one. */
 void entry_seal(uint8_t *entry, struct entry_header *header);
 
 /* Copy the header at `at` and check its magic, version, checksum and length. The body is not read.
@@ -197,7 +222,7 @@ static inline bool entry_cursor_next(struct entry_cursor *cursor, struct command
     size_t capacity = (size_t)(cursor->end - cursor->at);
     lk_assert(capacity >= COMMAND_HEADER_BYTES); /* the entry was checked */
     memcpy(&ret->header, cursor->at, sizeof ret->header);
-    size_t bytes = command_bytes((size_t)ret->header.bytes + ret->header.client_bytes);
+    size_t bytes = command_bytes(command_content_bytes(&ret->header));
     lk_assert(bytes <= capacity);
 
     ret->payload = cursor->at + COMMAND_HEADER_BYTES;

@@ -121,6 +121,7 @@ pub struct lockstep_command {
     pub resumed_ns: u64,
     pub cluster_id: u64,
     pub method: u64,
+    pub shared_key: *const u8,
 }
 
 #[repr(C)]

@@ -285,8 +285,9 @@ uint64_t node_request_count(const struct node *node);
 struct node_command {
     uint16_t kind; /* enum command_kind */
     uint64_t session, seq;
-    uint64_t key_date_ms; /* of a dated idempotency key, whose id lacks the date so far (key_id.h); otherwise 0 */
-    const char *client;   /* the name in the client's certificate; NULL = none */
+    uint64_t key_date_ms;     /* of a dated idempotency key, whose id lacks the date so far (key_id.h); otherwise 0 */
+    struct key_id shared_key; /* the key's shared id, also without the date; zero = it has none */
+    const char *client;       /* the name in the client's certificate; NULL = none */
     const uint8_t *payload;
     uint32_t payload_bytes;
     bool waits;   /* the caller repeats the command until there is space, so EFULL does not count as a rejection */
@@ -335,6 +336,7 @@ struct node_query {
      * answer is empty, or EMACHINE if the copy has crashed or hung. Where no such copy is possible, it succeeds. */
     bool is_rehearsal;
     uint64_t session, seq;
+    struct key_id shared_key;
     uint32_t *ret_place; /* NULL, or set when the query is accepted: the place for node_query_cancel() */
 };
 

@@ -290,6 +290,7 @@ struct query_record {
     bool is_rehearsal; /* the bytes are a command's payload, to be tried in a reader (H16) */
     struct {
         uint64_t session, seq, time_ns;
+        struct key_id shared_key;
     } rehearsal;
     char client[COMMAND_CLIENT_BYTES_MAX]; /* "" = no name */
 };

@@ -14,6 +14,11 @@
 #include "proto/log/entry.h"
 #include "storage/directory/version_file.h"
 
+static const char key_date_prefix[] = "lockstep-";
+enum { KEY_DATE_AT = sizeof key_date_prefix - 1, KEY_DATE_END = KEY_DATE_AT + 13, KEY_RANDOM_AT = KEY_DATE_END + 1 };
+
+static_assert(sizeof(struct key_id) == COMMAND_SHARED_KEY_BYTES, "an entry holds a shared id as it is");
+
 /* Hash a protobuf message regardless of the order of its fields and map entries. The hash must survive an upgrade,
  * so descriptors cannot be used. Instead, any well-formed bytes count as a message, and a message with exactly the
  * fields 1 and 2 counts as a map entry. */
@@ -78,16 +83,24 @@ struct key_id key_id_of(const char *client, const void *text, size_t text_bytes)
 
 uint64_t key_text_date_ms(const char *text, size_t text_bytes)
 {
-    static const char prefix[] = "lockstep-";
-    enum { DATE_AT = sizeof prefix - 1, DATE_END = DATE_AT + 13 };
-    if (text_bytes <= DATE_END || memcmp(text, prefix, DATE_AT) != 0 || text[DATE_END] != '-') return 0;
+    if (text_bytes < KEY_RANDOM_AT || memcmp(text, key_date_prefix, KEY_DATE_AT) != 0) return 0;
+    if (text[KEY_DATE_END] != '-') return 0;
 
     uint64_t date_ms = 0;
-    for (size_t i = DATE_AT; i < DATE_END; i++) {
+    for (size_t i = KEY_DATE_AT; i < KEY_DATE_END; i++) {
         if (text[i] < '0' || text[i] > '9') return 0;
         date_ms = date_ms * 10 + (uint64_t)(text[i] - '0');
     }
 
     /* A seq has space for dates until the year 2109. */
     return date_ms >> (64 - KEY_DATE_SHIFT) == 0 ? date_ms : 0;
+}
+
+struct key_id key_shared_id_of(const char *client, const char *text, size_t text_bytes)
+{
+    const bool has_name = client != NULL && client[0] != 0;
+    const bool is_long = text_bytes >= KEY_RANDOM_AT + KEY_SHARED_RANDOM_BYTES_MIN;
+    if (!has_name || !is_long || key_text_date_ms(text, text_bytes) == 0) return (struct key_id){0, 0};
+
+    return key_id_of(NULL, text, text_bytes);
 }

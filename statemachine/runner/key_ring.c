@@ -106,6 +106,21 @@ const struct key *key_ring_find(const struct key_ring *ring, struct key_id id)
     return NULL;
 }
 
+const struct key *key_ring_find_position(const struct key_ring *ring, log_position position)
+{
+    for (uint64_t low = ring->first, end = ring->end; low < end;) {
+        const uint64_t middle = low + (end - low) / 2;
+        const struct key *key = &key_slot_of(ring, middle)->key;
+        if (key->position == position) return key;
+
+        if (key->position < position)
+            low = middle + 1;
+        else
+            end = middle;
+    }
+    return NULL;
+}
+
 /* With the tag 0 this is the hash without a seed, which version 0.5 computes. */
 static XXH128_hash_t key_slot_hash(const struct key_slot *slot)
 {

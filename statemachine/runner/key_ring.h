@@ -71,6 +71,9 @@ static inline const struct key_slot *key_ring_at(const struct key_ring *ring, ui
 /* NULL = the ring lacks this key, both with and without a date. O(1) */
 const struct key *key_ring_find(const struct key_ring *ring, struct key_id id);
 
+/* The key of the command at this position; NULL = the ring has none. O(log keys) */
+const struct key *key_ring_find_position(const struct key_ring *ring, log_position position);
+
 /* Start loading the memory with which key_ring_find() begins. */
 void key_ring_prefetch(const struct key_ring *ring, struct key_id id);
 

@@ -9,6 +9,9 @@
  *     than remain free. That is its "share", which leaves space for every other client.
  * Both kinds stay for up to an hour while there are few of them.
  *
+ * A key from a fast clock is stored as an ordinary key, because its date must not reach the horizon early. If that is
+ * still so when the key is evicted, it is "parked" in a third, small queue, where it delays no other key's eviction.
+ *
  * The table has a clock of its own, which leaves out outages (E4) and never falls (M12). If the keys were renewed
  * like sessions instead, a client with a full share would be rejected for a whole retention after each election. */
 #include "statemachine/runner/keys.h"
@@ -41,7 +44,8 @@ enum {
 };
 
 /* The state as bytes: this header, then the ordinary keys from the oldest on. Version 600 continues the header with a
- * struct keys_marks, has a tag after each ordinary key, and ends with the dated keys. */
+ * struct keys_marks, has a tag after each ordinary key, and ends with the dated keys. Version 700 has the number of
+ * parked keys and those keys directly after the marks. */
 struct keys_header {
     uint64_t count, clock_ns;
 };
@@ -58,10 +62,11 @@ static_assert(sizeof(struct keys_header) == 16 && sizeof(struct keys_marks) == 4
 
 struct keys {
     uint32_t keys_max;
+    uint32_t format_level;
     uint64_t kept_ns_min, retention_ns;
     uint64_t clock_ns; /* only differences matter, so the clock may wrap around */
     struct keys_marks marks;
-    struct key_ring ordinary, dated;
+    struct key_ring ordinary, dated, parked;
     uint32_t *tallies; /* of the ordinary keys within the retention */
     struct key_id admitted_id;
     uint32_t admitted_tag;
@@ -75,7 +80,7 @@ struct keys *keys_open(uint32_t keys_max, uint64_t kept_ns_min, uint64_t hash_ke
     *keys = (struct keys){
         .keys_max = keys_max, .kept_ns_min = kept_ns_min, .tallies = key_memory_map(TALLIES * sizeof *keys->tallies)};
     if (keys->tallies != NULL && key_ring_open(&keys->ordinary, 2 * keys_max, hash_key) &&
-        key_ring_open(&keys->dated, keys_max, hash_key))
+        key_ring_open(&keys->dated, keys_max, hash_key) && key_ring_open(&keys->parked, KEYS_PARKED_MAX, hash_key))
         return keys;
 
     keys_close(keys);
@@ -86,6 +91,7 @@ void keys_close(struct keys *keys)
 {
     if (keys == NULL) return;
 
+    key_ring_close(&keys->parked);
     key_ring_close(&keys->dated);
     key_ring_close(&keys->ordinary);
     if (keys->tallies != NULL) (void)munmap(keys->tallies, TALLIES * sizeof *keys->tallies);
@@ -94,7 +100,7 @@ void keys_close(struct keys *keys)
 
 uint32_t keys_count(const struct keys *keys)
 {
-    return key_ring_count(&keys->ordinary) + key_ring_count(&keys->dated);
+    return key_ring_count(&keys->ordinary) + key_ring_count(&keys->dated) + key_ring_count(&keys->parked);
 }
 
 log_position keys_first_position(const struct keys *keys, bool is_dated)
@@ -105,14 +111,22 @@ log_position keys_first_position(const struct keys *keys, bool is_dated)
 
 struct lockstep_hash keys_hash(const struct keys *keys)
 {
-    return (struct lockstep_hash){keys->ordinary.hash.low + keys->dated.hash.low + keys->marks.horizon_ms,
-                                  keys->ordinary.hash.high + keys->dated.hash.high};
+    const uint64_t low = keys->ordinary.hash.low + keys->dated.hash.low + keys->parked.hash.low;
+    const uint64_t high = keys->ordinary.hash.high + keys->dated.hash.high + keys->parked.hash.high;
+    return (struct lockstep_hash){low + keys->marks.horizon_ms, high};
 }
 
 const struct key *keys_find(const struct keys *keys, struct key_id id)
 {
     const struct key *key = key_ring_find(&keys->dated, id);
-    return key != NULL ? key : key_ring_find(&keys->ordinary, id);
+    if (key == NULL) key = key_ring_find(&keys->ordinary, id);
+    if (key == NULL) key = key_ring_find(&keys->parked, id);
+    return key;
+}
+
+const struct key *keys_find_position(const struct keys *keys, bool is_dated, log_position position)
+{
+    return key_ring_find_position(is_dated ? &keys->dated : &keys->ordinary, position);
 }
 
 void keys_prefetch(const struct keys *keys, struct key_id id)
@@ -172,16 +186,49 @@ static void keys_release_ordinary(struct keys *keys)
         keys_tally_add(keys, key_ring_at(&keys->ordinary, keys->marks.evictable_count++)->tag, -1);
 }
 
+/* Let the horizon cover a key from a fast clock. false = its date is so recent that this would reject the keys of
+ * others. */
+static bool keys_cover_with_horizon(struct keys *keys, const struct key *key, uint64_t time_ns)
+{
+    const uint64_t date_ms = key->id.seq >> KEY_DATE_SHIFT;
+    if (date_ms + KEY_DATE_BEHIND_MS > time_ns / LOCKSTEP_MILLISECONDS(1)) return false;
+
+    keys->marks.horizon_ms = MAX(keys->marks.horizon_ms, date_ms);
+    return true;
+}
+
+static void keys_evict_parked(struct keys *keys, uint64_t time_ns)
+{
+    (void)keys_cover_with_horizon(keys, &key_ring_at(&keys->parked, 0)->key, time_ns);
+    key_ring_pop(&keys->parked);
+}
+
+/* A parked key stays for as long as a dated key with the same date can. An earlier eviction would move the horizon
+ * of a quiet cluster past the keys of clients with slow clocks. */
+static bool keys_parked_has_expired(const struct keys *keys, uint64_t time_ns)
+{
+    if (key_ring_count(&keys->parked) == 0) return false;
+
+    const uint64_t date_ms = key_ring_at(&keys->parked, 0)->key.id.seq >> KEY_DATE_SHIFT;
+    return LOCKSTEP_MILLISECONDS(date_ms) + KEYS_KEPT_NS <= time_ns;
+}
+
+/* A full queue loses its oldest key, so a date that never comes cannot occupy it for good. */
+static void keys_park(struct keys *keys, const struct key *key, uint64_t time_ns)
+{
+    if (keys->format_level < KEYS_VERSION_WITH_PARKING) return;
+
+    if (key_ring_count(&keys->parked) == keys->parked.capacity) keys_evict_parked(keys, time_ns);
+    key_ring_push(&keys->parked, key, 0);
+}
+
 static void keys_evict_ordinary(struct keys *keys, uint64_t time_ns)
 {
     lk_assert(keys->marks.evictable_count > 0);
 
-    /* The date of a key from a fast clock has usually passed by now. The horizon then covers that key too, unless
-     * that would reject the keys of others. */
     const struct key_slot *oldest = key_ring_at(&keys->ordinary, 0);
-    const uint64_t date_ms = oldest->key.id.seq >> KEY_DATE_SHIFT;
-    if ((oldest->tag & KEY_TAG_HAS_DATE) != 0 && date_ms + KEY_DATE_BEHIND_MS <= time_ns / LOCKSTEP_MILLISECONDS(1))
-        keys->marks.horizon_ms = MAX(keys->marks.horizon_ms, date_ms);
+    if ((oldest->tag & KEY_TAG_HAS_DATE) != 0 && !keys_cover_with_horizon(keys, &oldest->key, time_ns))
+        keys_park(keys, &oldest->key, time_ns);
 
     keys->marks.evictable_count--;
     key_ring_pop(&keys->ordinary);
@@ -255,6 +302,8 @@ void keys_pass_time(struct keys *keys, uint64_t passed_ns, uint64_t time_ns)
 
     while (keys_dated_has_expired(keys, 0))
         if (!keys_evict_dated_block(keys)) keys_evict_dated(keys);
+
+    while (keys_parked_has_expired(keys, time_ns)) keys_evict_parked(keys, time_ns);
 }
 
 /* A horizon in the future would reject every new key. So evicted keys with a later date are no longer recognized. */
@@ -273,6 +322,11 @@ void keys_set_retention(struct keys *keys, uint64_t retention_ns)
 
     keys->retention_ns = retention_ns;
     keys_release_ordinary(keys);
+}
+
+void keys_set_format_level(struct keys *keys, uint32_t format_level)
+{
+    keys->format_level = format_level;
 }
 
 /* --- adding --- */
@@ -318,7 +372,6 @@ enum key_verdict keys_admit(struct keys *keys, struct key_id id, const char *cli
 
 struct key_id keys_add(struct keys *keys, struct key key)
 {
-    lk_assert(key.id.session == keys->admitted_id.session);
     key.id = keys->admitted_id;
     key.added_ns = keys->clock_ns;
 
@@ -332,64 +385,101 @@ struct key_id keys_add(struct keys *keys, struct key key)
 
 uint32_t keys_state_version(const struct keys *keys)
 {
-    return keys->retention_ns != 0 ? SESSIONS_VERSION : SESSIONS_VERSION_BEFORE;
+    return keys->retention_ns != 0 ? FORMAT_WRITTEN(SESSIONS, keys->format_level) : FORMAT_LEVEL_FIRST;
 }
 
-static uint64_t keys_layout_bytes(uint32_t version, uint64_t ordinary_count, uint64_t dated_count)
-{
-    if (version < SESSIONS_VERSION) return sizeof(struct keys_header) + ordinary_count * KEY_RECORD_BYTES;
+/* Where the queues begin in the state's bytes. */
+struct keys_offsets {
+    uint64_t parked, ordinary, dated, end;
+    uint32_t ordinary_record_bytes;
+};
 
-    return sizeof(struct keys_header) + sizeof(struct keys_marks) + ordinary_count * KEY_RECORD_BYTES_TAGGED +
-           dated_count * KEY_RECORD_BYTES;
+enum { KEYS_PARKED_COUNT_AT = sizeof(struct keys_header) + sizeof(struct keys_marks) };
+
+static struct keys_offsets keys_offsets_of(uint32_t version, uint64_t parked_count, uint64_t ordinary_count,
+                                           uint64_t dated_count)
+{
+    struct keys_offsets at = {.parked = sizeof(struct keys_header), .ordinary_record_bytes = KEY_RECORD_BYTES};
+    if (version >= KEYS_VERSION_WITH_DATES) {
+        at.parked += sizeof(struct keys_marks);
+        at.ordinary_record_bytes = KEY_RECORD_BYTES_TAGGED;
+    }
+    if (version >= KEYS_VERSION_WITH_PARKING) at.parked += sizeof parked_count;
+
+    at.ordinary = at.parked + parked_count * KEY_RECORD_BYTES;
+    at.dated = at.ordinary + ordinary_count * at.ordinary_record_bytes;
+    at.end = at.dated + dated_count * KEY_RECORD_BYTES;
+    return at;
+}
+
+static struct keys_offsets keys_current_offsets(const struct keys *keys)
+{
+    return keys_offsets_of(keys_state_version(keys), key_ring_count(&keys->parked), key_ring_count(&keys->ordinary),
+                           key_ring_count(&keys->dated));
+}
+
+static uint64_t keys_read_parked_count(uint32_t version, const uint8_t *from)
+{
+    uint64_t count = 0;
+    if (version >= KEYS_VERSION_WITH_PARKING) memcpy(&count, from + KEYS_PARKED_COUNT_AT, sizeof count);
+    return count;
 }
 
 uint64_t keys_state_bytes(const struct keys *keys)
 {
-    return keys_layout_bytes(keys_state_version(keys), key_ring_count(&keys->ordinary), key_ring_count(&keys->dated));
+    return keys_current_offsets(keys).end;
 }
 
 uint64_t keys_state_bytes_max(uint32_t keys_max)
 {
-    return keys_layout_bytes(SESSIONS_VERSION, 2 * (uint64_t)keys_max, keys_max);
+    return keys_offsets_of(SESSIONS_VERSION, KEYS_PARKED_MAX, 2 * (uint64_t)keys_max, keys_max).end;
 }
 
 void keys_freeze(struct keys *keys, uint8_t *to)
 {
     const uint32_t version = keys_state_version(keys);
-    const bool has_marks = version == SESSIONS_VERSION;
+    const bool has_marks = version >= KEYS_VERSION_WITH_DATES;
+    const bool has_parking = version >= KEYS_VERSION_WITH_PARKING;
+    const uint64_t parked_count = key_ring_count(&keys->parked);
     const struct keys_header header = {key_ring_count(&keys->ordinary), keys->clock_ns};
     struct keys_marks marks = keys->marks;
     marks.dated_count = key_ring_count(&keys->dated);
     lk_assert(has_marks || marks.dated_count == 0);
+    lk_assert(has_parking || parked_count == 0);
 
     memcpy(to, &header, sizeof header);
     if (has_marks) memcpy(to + sizeof header, &marks, sizeof marks);
+    if (has_parking) memcpy(to + KEYS_PARKED_COUNT_AT, &parked_count, sizeof parked_count);
 
-    key_ring_freeze(&keys->ordinary, to + keys_layout_bytes(version, 0, 0),
-                    has_marks ? KEY_RECORD_BYTES_TAGGED : KEY_RECORD_BYTES);
-    key_ring_freeze(&keys->dated, to + keys_layout_bytes(version, header.count, 0), KEY_RECORD_BYTES);
+    const struct keys_offsets at = keys_current_offsets(keys);
+    key_ring_freeze(&keys->parked, to + at.parked, KEY_RECORD_BYTES);
+    key_ring_freeze(&keys->ordinary, to + at.ordinary, at.ordinary_record_bytes);
+    key_ring_freeze(&keys->dated, to + at.dated, KEY_RECORD_BYTES);
 }
 
 bool keys_freeze_step(struct keys *keys, uint64_t *bytes)
 {
-    return key_ring_freeze_step(&keys->ordinary, bytes) && key_ring_freeze_step(&keys->dated, bytes);
+    return key_ring_freeze_step(&keys->parked, bytes) && key_ring_freeze_step(&keys->ordinary, bytes) &&
+           key_ring_freeze_step(&keys->dated, bytes);
 }
 
-struct key_layout keys_layout_at(const uint8_t *bytes, uint64_t state_offset)
+struct key_layout keys_layout_at(uint32_t version, const uint8_t *bytes, uint64_t state_offset)
 {
     struct keys_header header;
     struct keys_marks marks;
     memcpy(&header, bytes + state_offset, sizeof header);
     memcpy(&marks, bytes + state_offset + sizeof header, sizeof marks);
 
-    return (struct key_layout){state_offset + sizeof header + sizeof marks, header.count, marks.dated_count};
+    const uint64_t parked_count = keys_read_parked_count(version, bytes + state_offset);
+    const struct keys_offsets at = keys_offsets_of(version, parked_count, header.count, marks.dated_count);
+    return (struct key_layout){state_offset + at.ordinary, header.count, marks.dated_count};
 }
 
 static bool keys_read_ring(struct keys *keys, struct key_ring *ring, const uint8_t *from, uint64_t count,
                            uint32_t record_bytes)
 {
     /* Keys are stored oldest first, so positions must increase and ages must not. */
-    uint64_t age_ns_max = MAX(KEYS_KEPT_NS, keys->kept_ns_min) - 1;
+    uint64_t age_ns_max = ring == &keys->parked ? UINT64_MAX : MAX(KEYS_KEPT_NS, keys->kept_ns_min) - 1;
     log_position previous = 0;
     for (uint64_t i = 0; i < count; i++) {
         struct key_slot slot = {0};
@@ -410,38 +500,43 @@ static bool keys_read_ring(struct keys *keys, struct key_ring *ring, const uint8
 
 uint64_t keys_read(struct keys *keys, uint32_t version, const uint8_t *from, uint64_t bytes)
 {
-    const bool has_marks = version == SESSIONS_VERSION;
+    const bool has_marks = version >= KEYS_VERSION_WITH_DATES;
     struct keys_header header;
     struct keys_marks marks = {0};
     lk_assert(keys_count(keys) == 0);
 
-    if (version != keys_state_version(keys) || bytes < keys_layout_bytes(version, 0, 0)) return 0;
+    /* Development builds have written version 600 at level 700. */
+    const bool is_expected =
+        version == keys_state_version(keys) || (version == KEYS_VERSION_WITH_DATES && keys->retention_ns != 0);
+    if (!is_expected || bytes < keys_offsets_of(version, 0, 0, 0).end) return 0;
     memcpy(&header, from, sizeof header);
     if (has_marks) memcpy(&marks, from + sizeof header, sizeof marks);
+    const uint64_t parked_count = keys_read_parked_count(version, from);
 
     if (header.count > (has_marks ? keys->ordinary.capacity : keys->keys_max)) return 0;
     if (marks.dated_count > keys->dated.capacity || marks.rewound_count > marks.dated_count) return 0;
-    const uint64_t total_bytes = keys_layout_bytes(version, header.count, marks.dated_count);
-    if (marks.evictable_count > header.count || bytes < total_bytes) return 0;
+    if (parked_count > keys->parked.capacity || marks.evictable_count > header.count) return 0;
+    const struct keys_offsets at = keys_offsets_of(version, parked_count, header.count, marks.dated_count);
+    if (bytes < at.end) return 0;
 
     keys->clock_ns = header.clock_ns;
     keys->marks = marks;
-    if (!keys_read_ring(keys, &keys->ordinary, from + keys_layout_bytes(version, 0, 0), header.count,
-                        has_marks ? KEY_RECORD_BYTES_TAGGED : KEY_RECORD_BYTES) ||
-        !keys_read_ring(keys, &keys->dated, from + keys_layout_bytes(version, header.count, 0), marks.dated_count,
-                        KEY_RECORD_BYTES))
+    if (!keys_read_ring(keys, &keys->parked, from + at.parked, parked_count, KEY_RECORD_BYTES) ||
+        !keys_read_ring(keys, &keys->ordinary, from + at.ordinary, header.count, at.ordinary_record_bytes) ||
+        !keys_read_ring(keys, &keys->dated, from + at.dated, marks.dated_count, KEY_RECORD_BYTES))
         return 0;
 
     for (uint32_t i = marks.evictable_count; i < header.count; i++)
         keys_tally_add(keys, key_ring_at(&keys->ordinary, i)->tag, 1);
     keys_release_ordinary(keys);
-    return total_bytes;
+    return at.end;
 }
 
 void keys_clear(struct keys *keys)
 {
     while (key_ring_count(&keys->ordinary) > 0) key_ring_pop(&keys->ordinary);
     while (key_ring_count(&keys->dated) > 0) key_ring_pop(&keys->dated);
+    while (key_ring_count(&keys->parked) > 0) key_ring_pop(&keys->parked);
     memset(keys->tallies, 0, TALLIES * sizeof *keys->tallies);
     keys->marks = (struct keys_marks){0};
     keys->clock_ns = 0;

@@ -13,7 +13,13 @@
 #include "statemachine/runner/key_id.h"
 #include "statemachine/runner/key_ring.h"
 
-enum { KEYS_MAX = 1 << 24 };
+enum {
+    KEYS_MAX = 1 << 24,
+    KEYS_PARKED_MAX = 16384, /* keys from fast clocks that are remembered after their retention */
+};
+
+/* The versions of the state as bytes, after FORMAT_LEVEL_FIRST. */
+enum { KEYS_VERSION_WITH_DATES = 600, KEYS_VERSION_WITH_PARKING = 700 };
 
 enum key_verdict {
     KEY_SHARE_NEAR, /* admitted, but the client has used half of its share */
@@ -35,6 +41,8 @@ void keys_close(struct keys *keys); /* accepts NULL */
  * dated keys and no shares, and holds keys_max keys. A longer retention does not cover keys that have outlived the
  * previous one. */
 void keys_set_retention(struct keys *keys, uint64_t retention_ns);
+/* Adopt the format level of the configuration. Below 700, no key is parked. */
+void keys_set_format_level(struct keys *keys, uint32_t format_level);
 /* For how long a new ordinary key is guaranteed; 0 = the configuration has no retention. */
 uint64_t keys_retention_ns(const struct keys *keys);
 
@@ -46,13 +54,16 @@ void keys_rewind(struct keys *keys, uint64_t time_ns);
 /* NULL = the table lacks this key. Valid until the table changes. O(1) */
 const struct key *keys_find(const struct keys *keys, struct key_id id);
 
+/* The dated or ordinary key of the command at this position; NULL = there is none. O(log keys) */
+const struct key *keys_find_position(const struct keys *keys, bool is_dated, log_position position);
+
 /* This key will probably be searched soon. This only affects speed. */
 void keys_prefetch(const struct keys *keys, struct key_id id);
 
 /* Decide about a key that the table lacks, and make space for it. client: the name as in a command. */
 enum key_verdict keys_admit(struct keys *keys, struct key_id id, const char *client, uint64_t time_ns);
 
-/* Add the key that was admitted last, with the other members of `key`. Positions must rise. Returns the id under which
+/* Add the key that was admitted last, with all members of `key` but its id. Positions must rise. Returns the id under which
  * the key is stored. */
 struct key_id keys_add(struct keys *keys, struct key key);
 
@@ -62,7 +73,7 @@ uint64_t keys_window_ns(const struct keys *keys);
 uint32_t keys_count(const struct keys *keys);
 
 /* The position of the oldest dated or ordinary key; UINT64_MAX = there is none. The table has every later key of that
- * kind. */
+ * kind. Parked keys do not count, and are older than every ordinary key. */
 log_position keys_first_position(const struct keys *keys, bool is_dated);
 struct lockstep_hash keys_hash(const struct keys *keys); /* O(1). Zero if there never was a key. */
 
@@ -76,11 +87,12 @@ uint64_t keys_state_bytes_max(uint32_t keys_max);
 void keys_freeze(struct keys *keys, uint8_t *to);
 bool keys_freeze_step(struct keys *keys, uint64_t *bytes);
 
-/* Where the keys are in such bytes of version 600: first the ordinary keys with their tags, then the dated keys. */
+/* Where the keys are in such bytes of version 600 or later: first the ordinary keys with their tags, then the dated
+ * keys. Parked keys come before first_offset. */
 struct key_layout {
     uint64_t first_offset, ordinary_count, dated_count;
 };
-struct key_layout keys_layout_at(const uint8_t *bytes, uint64_t state_offset);
+struct key_layout keys_layout_at(uint32_t version, const uint8_t *bytes, uint64_t state_offset);
 
 /* Fill an empty table from the beginning of such bytes. Returns how many bytes were read. 0 = they are corrupt: call
  * keys_clear(). */

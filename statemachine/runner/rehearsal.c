@@ -25,21 +25,25 @@ void runner_rehearsal_prepare(const struct runner *runner, struct mailbox_record
     memcpy(&query, record.bytes, sizeof query);
 
     const size_t name_bytes = strnlen(query.client, sizeof query.client - 1);
+    const bool has_shared_key = query.rehearsal.shared_key.session != 0;
     const struct command_header command = {.bytes = record.count - (uint32_t)sizeof query,
                                            .kind = (uint16_t)query.kind,
-                                           .client_bytes = (uint16_t)(name_bytes > 0 ? name_bytes + 1 : 0),
+                                           .client_bytes = (uint8_t)(name_bytes > 0 ? name_bytes + 1 : 0),
+                                           .shared_key_bytes = has_shared_key ? COMMAND_SHARED_KEY_BYTES : 0,
                                            .session = query.rehearsal.session,
                                            .seq = query.rehearsal.seq};
-    const size_t bytes = ENTRY_HEADER_BYTES + command_bytes((size_t)command.bytes + command.client_bytes);
+    const size_t bytes = ENTRY_HEADER_BYTES + command_bytes(command_content_bytes(&command));
 
     /* The node accepts only a command that fits into an entry, and the inbox is empty. */
     uint8_t *entry = mailbox_claim(&reader->inbox, bytes);
     lk_assert(entry != NULL);
     (void)command_write(entry + ENTRY_HEADER_BYTES, &command, record.bytes + sizeof query, query.client);
+    command_write_shared_key(entry + ENTRY_HEADER_BYTES, &command, &query.rehearsal.shared_key);
 
     /* With ENTRY_RESUMES, no session or key expires that the real entry might still find. */
     const uint64_t time_ns = MAX(runner->base.time_ns, runner->run.command.time_ns);
     struct entry_header header = {.bytes = (uint32_t)bytes,
+                                  .version = ENTRY_VERSION,
                                   .flags = ENTRY_RESUMES,
                                   .type = ENTRY_COMMANDS,
                                   .count = 1,

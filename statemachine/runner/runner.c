@@ -357,13 +357,26 @@ static void command_report_key(struct runner *runner, enum key_verdict verdict)
         key_alerts_raise(&runner->board->key_alerts, verdict, command->client, command->time_ns);
 }
 
+/* shared_key: as in struct lockstep_command. The log has the date only in the first id. */
+static struct key_ids command_key_ids(uint64_t session, uint64_t seq, const uint8_t *shared_key)
+{
+    struct key_ids ids = {.own = {session, seq}};
+    if (shared_key == NULL) return ids;
+
+    memcpy(&ids.shared, shared_key, sizeof ids.shared);
+    if (key_seq_is_dated(seq)) ids.shared.seq = key_seq_with_date(ids.shared.seq, seq >> KEY_DATE_SHIFT);
+    return ids;
+}
+
 /* The tables of keys are much larger than the CPU cache. Load the next key's buckets while this command is applied. */
 static void command_prefetch_next_key(const struct runner *runner)
 {
     struct entry_cursor cursor = runner->run.cursor;
     struct command_view next;
-    if (entry_cursor_next(&cursor, &next) && session_is_key(next.header.session))
-        sessions_prefetch_key(runner->sessions, (struct key_id){next.header.session, next.header.seq});
+    if (!entry_cursor_next(&cursor, &next) || !session_is_key(next.header.session)) return;
+
+    const struct key_ids ids = command_key_ids(next.header.session, next.header.seq, command_shared_key(&next));
+    sessions_prefetch_key(runner->sessions, ids, next.client);
 }
 
 /* Look the current command's idempotency key up in the session table. Returns true if the key is new and the table
@@ -371,7 +384,7 @@ static void command_prefetch_next_key(const struct runner *runner)
 static bool command_admit_key(struct runner *runner, struct reply *ret)
 {
     const struct lockstep_command *command = &runner->run.command;
-    const struct key_id id = {command->session, command->seq};
+    const struct key_ids ids = command_key_ids(command->session, command->seq, command->shared_key);
     command_prefetch_next_key(runner);
 
     /* Marking a command as skipped overwrites its kind. A skipped call must still be hashed like a call, or a retry
@@ -387,7 +400,7 @@ static bool command_admit_key(struct runner *runner, struct reply *ret)
     const uint64_t hash = is_call ? key_call_hash(command->payload, command->payload_bytes) : 0;
     const struct slice request =
         is_call ? slice_of_bytes(&hash, sizeof hash) : slice_of_bytes(command->payload, command->payload_bytes);
-    const bool is_new = sessions_judge_key(runner->sessions, id, command->client, request.data, request.size, ret);
+    const bool is_new = sessions_judge_key(runner->sessions, ids, command->client, request.data, request.size, ret);
 
     command_report_key(runner, sessions_key_verdict(runner->sessions));
     return is_new;
@@ -537,10 +550,15 @@ static bool command_has_new_key(struct runner *runner, const struct lockstep_com
         return false;
     }
 
+    if (key == RUNTIME_KEY_OF_OTHER_CLIENT && runner->format_level >= KEY_SHARED_FORMAT_LEVEL) {
+        *ret = (struct reply){.error = LOCKSTEP_EREPLIED, .code = first.code, .position = first.position};
+        return false;
+    }
+
     /* Let the session table decide if the runtime keeps no key for this command. The table also decides if it
      * already has the key, for example because an earlier copy was skipped and never reached the runtime. */
     if (key == RUNTIME_KEY_NOT_KEPT ||
-        sessions_have_key(runner->sessions, (struct key_id){command->session, command->seq}))
+        sessions_have_key(runner->sessions, command_key_ids(command->session, command->seq, command->shared_key)))
         return command_admit_key(runner, ret);
 
     if (key == RUNTIME_KEY_SHARE_NEAR) command_report_key(runner, KEY_SHARE_NEAR);
@@ -655,6 +673,7 @@ static bool stage_command(struct runner *runner)
         run->command.payload = view.payload;
         run->command.payload_bytes = view.header.bytes;
         run->command.client = view.client;
+        run->command.shared_key = command_shared_key(&view);
     } while (apply_in_runner(runner));
 
     run->state = COMMAND_STAGED;
@@ -973,6 +992,7 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
         return rc;
     }
 
+    sessions_set_format_level(runner->sessions, runner->format_level);
     sessions_set_key_retention(runner->sessions, LOCKSTEP_SECONDS(runner->setup.key_retention_s));
     if (runner->map != NULL) runner->services.map = map_interface(runner->map);
     *ret = runner;

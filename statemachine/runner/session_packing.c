@@ -59,11 +59,15 @@ struct packed_members {
 struct key_records {
     const uint8_t *at, *end;
     size_t record_bytes;
+    /* The session of a reply minus that of its key, as for the last such reply. This is the same for all shared keys
+     * of a client, and 0 for other keys. */
+    uint64_t session_offset;
 };
 
 struct reply_predictor {
     struct key_records ordinary, dated;
     struct packed_members next;
+    struct key_records *owner; /* has the key of the next reply; NULL = none has */
 };
 
 /* --- predictions, which both directions share --- */
@@ -73,21 +77,25 @@ static struct reply_predictor reply_predictor_of(const uint8_t *state, const str
     const uint8_t *ordinary = state + layout->first_offset;
     const uint8_t *dated = ordinary + layout->ordinary_count * KEY_RECORD_BYTES_TAGGED;
 
-    return (struct reply_predictor){.ordinary = {ordinary, dated, KEY_RECORD_BYTES_TAGGED},
-                                    .dated = {dated, dated + layout->dated_count * KEY_RECORD_BYTES, KEY_RECORD_BYTES}};
+    return (struct reply_predictor){
+        .ordinary = {ordinary, dated, KEY_RECORD_BYTES_TAGGED, 0},
+        .dated = {dated, dated + layout->dated_count * KEY_RECORD_BYTES, KEY_RECORD_BYTES, 0}};
 }
 
 /* Pass the keys before this position. If one has the position, predict that the reply belongs to it. */
-static void reply_predict_key(struct key_records *keys, log_position position, struct packed_members *predicted)
+static void reply_predict_key(struct reply_predictor *predictor, struct key_records *keys, log_position position)
 {
+    struct packed_members *predicted = &predictor->next;
+
     for (; keys->at < keys->end; keys->at += keys->record_bytes) {
         struct key key;
         memcpy(&key, keys->at, sizeof key);
         if (key.position < position) continue;
 
         if (key.position == position) {
+            predictor->owner = keys;
             predicted->of[OF_REPLY_CODE] = (uint32_t)key.code;
-            predicted->of[OF_REPLY_SESSION] = key.id.session;
+            predicted->of[OF_REPLY_SESSION] = key.id.session + keys->session_offset;
             predicted->of[OF_REPLY_SEQ] = key.id.seq;
         }
         return;
@@ -97,13 +105,16 @@ static void reply_predict_key(struct key_records *keys, log_position position, s
 /* Improve the prediction of the next reply, now that its position is known. */
 static void reply_predict_at(struct reply_predictor *predictor, log_position position)
 {
-    reply_predict_key(&predictor->ordinary, position, &predictor->next);
-    reply_predict_key(&predictor->dated, position, &predictor->next);
+    predictor->owner = NULL;
+    reply_predict_key(predictor, &predictor->ordinary, position);
+    reply_predict_key(predictor, &predictor->dated, position);
 }
 
 static void reply_predict_after(struct reply_predictor *predictor, const struct packed_members *reply)
 {
     const uint64_t command_count = reply->of[OF_REPLY_MORE] + 1;
+    if (predictor->owner != NULL)
+        predictor->owner->session_offset += reply->of[OF_REPLY_SESSION] - predictor->next.of[OF_REPLY_SESSION];
 
     predictor->next = *reply;
     predictor->next.of[OF_REPLY_POSITION] += command_count;
@@ -202,8 +213,8 @@ static uint64_t packed_write_replies(struct lockstep_writer *writer, struct repl
 
 uint64_t sessions_pack(const uint8_t *state, uint64_t state_bytes, struct lockstep_writer *writer)
 {
-    struct packed_header header = {.magic = PACKED_MAGIC, .version = SESSIONS_VERSION, .state_bytes = state_bytes};
-    if (!sessions_key_layout(state, &header.layout)) return packed_write(writer, state, state_bytes);
+    struct packed_header header = {.magic = PACKED_MAGIC, .state_bytes = state_bytes};
+    if (!sessions_key_layout(state, &header.version, &header.layout)) return packed_write(writer, state, state_bytes);
 
     struct reply_predictor predictor = reply_predictor_of(state, &header.layout);
     uint64_t written = packed_write(writer, &header, sizeof header);

@@ -267,13 +267,14 @@ uint8_t *sessions_thaw(struct sessions *sessions, uint64_t *ret_bytes)
     return bytes;
 }
 
-bool sessions_key_layout(const uint8_t *state, struct key_layout *ret)
+bool sessions_key_layout(const uint8_t *state, uint32_t *ret_version, struct key_layout *ret)
 {
     struct state_header header;
     memcpy(&header, state, sizeof header);
-    if (header.version != SESSIONS_VERSION) return false;
+    if (header.version < KEYS_VERSION_WITH_DATES) return false;
 
-    *ret = keys_layout_at(state, sizeof header + header.count * sizeof(struct state_session));
+    *ret_version = header.version;
+    *ret = keys_layout_at(header.version, state, sizeof header + header.count * sizeof(struct state_session));
     return true;
 }
 
@@ -315,9 +316,9 @@ static int session_read(struct sessions *s, const uint8_t *from)
 static bool reply_is_known(const struct sessions *s, const struct kept_reply *reply)
 {
     if (session_is_key(reply->session)) {
-        const struct key *key = keys_find(s->keys, (struct key_id){reply->session, reply->seq});
-        return key != NULL && key->id.seq == reply->seq && key->position == reply->position &&
-               key->code == reply->code && reply->more == 0;
+        /* The reply to a shared key has another session than the key, so only the position leads there. */
+        const struct key *key = keys_find_position(s->keys, key_seq_is_dated(reply->seq), reply->position);
+        return key != NULL && key->id.seq == reply->seq && key->code == reply->code && reply->more == 0;
     }
 
     uint32_t slot = session_slot_of(s, reply->session);

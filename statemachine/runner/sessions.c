@@ -475,10 +475,34 @@ struct reply sessions_key_rejection(enum key_verdict verdict, const uint64_t *wi
                           .body_bytes = sizeof *window_ns};
 }
 
-bool sessions_judge_key(struct sessions *sessions, struct key_id id, const char *client, const void *request,
+/* The reply to a shared key is stored under a session that also depends on the client's name. So every client finds the
+ * key, but only one finds the reply (E11). A sum lets session_packing.c predict that session. */
+static uint64_t sessions_shared_reply_session(struct key_id shared, const char *client)
+{
+    return shared.session + (XXH3_64bits(client, strlen(client)) >> 2 | 1);
+}
+
+static bool sessions_find_key_reply(const struct sessions *s, const struct key *key, struct reply *ret)
+{
+    /* A snapshot has no replies for parked keys, so other replicas may lack this one. */
+    if (key->position < keys_first_position(s->keys, key_seq_is_dated(key->id.seq))) return false;
+
+    /* A reply with another position is from an earlier use of the key, which was forgotten. */
+    return reply_find(s, s->reply_session, key->id.seq, ret) && ret->position == key->position;
+}
+
+bool sessions_judge_key(struct sessions *sessions, struct key_ids ids, const char *client, const void *request,
                         size_t request_bytes, struct reply *ret)
 {
+    struct key_id id = ids.own;
     const struct key *key = keys_find(sessions->keys, id);
+    sessions->reply_session = id.session;
+    if (key == NULL && ids.shared.session != 0) {
+        id = ids.shared;
+        key = keys_find(sessions->keys, id);
+        sessions->reply_session = sessions_shared_reply_session(id, client);
+    }
+
     sessions->request_hash = (uint32_t)XXH3_64bits(request, request_bytes);
     sessions->key_verdict = key == NULL ? keys_admit(sessions->keys, id, client, sessions->now_ns) : KEY_ADMITTED;
 
@@ -490,23 +514,33 @@ bool sessions_judge_key(struct sessions *sessions, struct key_id id, const char 
     } else if (key->request_hash != sessions->request_hash) {
         /* The key is reused for a different request, which must not get the answer to the first request. */
         *ret = (struct reply){.error = LOCKSTEP_EINVAL, .code = SESSIONS_CODE_KEY};
-    } else if (!reply_find(sessions, key->id.session, key->id.seq, ret) || ret->position != key->position) {
-        /* A reply with another position is from an earlier use of the key, which was forgotten. */
+    } else if (!sessions_find_key_reply(sessions, key, ret)) {
         *ret = key->code < 0 ? (struct reply){.error = LOCKSTEP_ESKIPPED}
                              : (struct reply){.error = LOCKSTEP_EREPLIED, .code = key->code, .position = key->position};
     }
     return false;
 }
 
-void sessions_prefetch_key(const struct sessions *sessions, struct key_id id)
+void sessions_prefetch_key(const struct sessions *sessions, struct key_ids ids, const char *client)
 {
-    keys_prefetch(sessions->keys, id);
-    __builtin_prefetch(reply_bucket_of(sessions, id.session, id.seq), 1);
+    struct key_id reply = ids.own;
+    keys_prefetch(sessions->keys, ids.own);
+    if (ids.shared.session != 0) {
+        reply = (struct key_id){sessions_shared_reply_session(ids.shared, client), ids.shared.seq};
+        keys_prefetch(sessions->keys, ids.shared);
+    }
+
+    __builtin_prefetch(reply_bucket_of(sessions, reply.session, reply.seq), 1);
 }
 
 enum key_verdict sessions_key_verdict(const struct sessions *sessions)
 {
     return sessions->key_verdict;
+}
+
+void sessions_set_format_level(struct sessions *sessions, uint32_t format_level)
+{
+    keys_set_format_level(sessions->keys, format_level);
 }
 
 void sessions_set_key_retention(struct sessions *sessions, uint64_t retention_ns)
@@ -519,9 +553,10 @@ uint64_t sessions_key_retention_ns(const struct sessions *sessions)
     return keys_retention_ns(sessions->keys);
 }
 
-bool sessions_have_key(const struct sessions *sessions, struct key_id id)
+bool sessions_have_key(const struct sessions *sessions, struct key_ids ids)
 {
-    return keys_find(sessions->keys, id) != NULL;
+    if (keys_find(sessions->keys, ids.own) != NULL) return true;
+    return ids.shared.session != 0 && keys_find(sessions->keys, ids.shared) != NULL;
 }
 
 void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer)
@@ -533,8 +568,8 @@ void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq
 
     int32_t code = answer->error != 0 ? answer->error : answer->code;
     if (session_is_key(session)) {
-        const struct key key = {
-            .id = {session, seq}, .position = answer->position, .request_hash = sessions->request_hash, .code = code};
+        const struct key key = {.position = answer->position, .request_hash = sessions->request_hash, .code = code};
+        session = sessions->reply_session;
         seq = keys_add(sessions->keys, key).seq;
     } else if (answer->error != 0) { /* sessions_judge() has called slot_preserve() */
         struct session *known = &sessions->slots[session_slot_of(sessions, session)];

@@ -85,27 +85,34 @@ void sessions_end_all(struct sessions *sessions); /* for E7. The keys stay. */
  * must follow. false = do not apply it: *ret is the answer. Touches the session. O(1) */
 bool sessions_judge(struct sessions *sessions, uint64_t session, const char *client, uint64_t seq, struct reply *ret);
 
+/* The ids of a command's idempotency key, as key_id.h describes them. Both have the date, or neither has. */
+struct key_ids {
+    struct key_id own;
+    struct key_id shared; /* zero = there is none */
+};
+
 /* The same for a command with session_is_key(). The errors in *ret:
  * EINVAL    the key belongs to another request
  * EFULL     the client has used its share of ordinary keys
  * EWINDOW   the key's date is too old (E12); the body is keys_window_ns(), in 8 bytes
- * EREPLIED  as above, but with the first copy's position and code
+ * EREPLIED  as above, but with the first copy's position and code; also if that copy was another client's
  * ESKIPPED  as above */
-bool sessions_judge_key(struct sessions *sessions, struct key_id id, const char *client, const void *request,
+bool sessions_judge_key(struct sessions *sessions, struct key_ids ids, const char *client, const void *request,
                         size_t request_bytes, struct reply *ret);
 /* A command with this key will probably be judged next. This only affects speed. */
-void sessions_prefetch_key(const struct sessions *sessions, struct key_id id);
+void sessions_prefetch_key(const struct sessions *sessions, struct key_ids ids, const char *client);
 /* The verdict about the key that was judged last; KEY_ADMITTED if the table had that key. */
 enum key_verdict sessions_key_verdict(const struct sessions *sessions);
 /* The answer to a command whose key is rejected. window_ns must stay valid for as long as the answer. */
 struct reply sessions_key_rejection(enum key_verdict verdict, const uint64_t *window_ns);
-bool sessions_have_key(const struct sessions *sessions, struct key_id id);
+bool sessions_have_key(const struct sessions *sessions, struct key_ids ids);
 
 /* Keep the state machine's answer to the command that one of these has just accepted. answer->error must be 0 or
  * ESKIPPED. The reply is copied. Session 0: nothing is kept, but a skipped command is counted. */
 void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer);
 
-/* See keys_set_retention() and keys_retention_ns(). Set the retention of a snapshot before sessions_read(). */
+/* See the functions in keys.h. Set the format level and the retention of a snapshot before sessions_read(). */
+void sessions_set_format_level(struct sessions *sessions, uint32_t format_level);
 void sessions_set_key_retention(struct sessions *sessions, uint64_t retention_ns);
 uint64_t sessions_key_retention_ns(const struct sessions *sessions);
 

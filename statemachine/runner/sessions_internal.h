@@ -55,7 +55,7 @@ struct kept_reply {
     /* In the ring: the offset of the next older reply in the bucket; or FILL | bytes, without the other members.
      * In a snapshot: the offset of this reply. */
     uint64_t older;
-    uint64_t session, seq; /* or a key's id */
+    uint64_t session, seq; /* or a key's id; see sessions_shared_reply_session() */
     raft_index index;
     log_position position;
     uint32_t bytes : 24;
@@ -112,6 +112,7 @@ struct sessions {
     struct keys *keys;
     /* About the command that sessions_judge_key() saw last: */
     uint32_t request_hash;
+    uint64_t reply_session; /* under which its reply is stored */
     enum key_verdict key_verdict;
     uint64_t key_window_ns;
 };
@@ -249,6 +250,6 @@ void frozen_write_replies(const struct sessions *s, struct frozen_table *frozen,
 void sessions_frozen_free(struct frozen_table *frozen);
 
 /* Find the keys in a result of sessions_thaw(). Its replies follow them. false = it has the layout of version 0.5. */
-bool sessions_key_layout(const uint8_t *state, struct key_layout *ret);
+bool sessions_key_layout(const uint8_t *state, uint32_t *ret_version, struct key_layout *ret);
 
 #endif

@@ -124,6 +124,7 @@ static int apply_configuration(struct runner *runner, raft_index index, const ui
     if (configuration.cluster_id != runner->cluster_id) sessions_end_all(runner->sessions);
     runner->cluster_id = configuration.cluster_id;
     runner->format_level = configuration.format_level;
+    sessions_set_format_level(runner->sessions, runner->format_level);
 
     const uint64_t retention_ns = sessions_key_retention_ns(runner->sessions);
     sessions_set_key_retention(runner->sessions, LOCKSTEP_SECONDS(configuration.key_retention_s));

@@ -45,9 +45,10 @@ static void fold_commands(uint8_t *entry, struct entry_header *header)
         uint32_t capacity = header->bytes - at - COMMAND_HEADER_BYTES;
         if (command.bytes > capacity) command.bytes %= capacity + 1;
         if (command.client_bytes > capacity - command.bytes) command.client_bytes = 0;
+        if (command_content_bytes(&command) > capacity) command.shared_key_bytes = 0;
         memcpy(entry + at, &command, sizeof command);
-        uint32_t end = at + COMMAND_HEADER_BYTES + command.bytes + command.client_bytes;
-        at += (uint32_t)command_bytes(command.bytes + command.client_bytes);
+        uint32_t end = at + COMMAND_HEADER_BYTES + (uint32_t)command_content_bytes(&command);
+        at += (uint32_t)command_bytes(command_content_bytes(&command));
         memset(entry + end, 0, at - end);
         header->count++;
     }

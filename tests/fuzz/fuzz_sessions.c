@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "base/formats.h"
 #include "base/buffer.h"
 #include "statemachine/runner/session_packing.h"
 
@@ -22,7 +23,7 @@ static bool judge(struct sessions *sessions, uint64_t *session, uint64_t seq, st
     if (seq % 2 == 0) return sessions_judge(sessions, *session, "ann", seq, ret);
     uint8_t request = (uint8_t)(*session % 2);
     *session = UINT64_C(1) << 63;
-    return sessions_judge_key(sessions, (struct key_id){*session, seq}, "ann", &request, 1, ret);
+    return sessions_judge_key(sessions, (struct key_ids){.own = {*session, seq}}, "ann", &request, 1, ret);
 }
 
 static void happen(struct sessions *sessions, const uint8_t *bytes, size_t count)
@@ -88,10 +89,11 @@ static bool survives_packing(const uint8_t *state, uint64_t state_bytes, const u
     return is_same;
 }
 
-static struct sessions *opened(uint64_t retention_ns)
+static struct sessions *opened(uint64_t retention_ns, uint32_t format_level)
 {
     struct sessions *sessions;
     if (sessions_open(&limits, 1, &sessions) != 0) abort();
+    sessions_set_format_level(sessions, format_level);
     sessions_set_key_retention(sessions, retention_ns);
     return sessions;
 }
@@ -99,7 +101,9 @@ static struct sessions *opened(uint64_t retention_ns)
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
     const uint64_t retention_ns = count % 2 * limits.expiry_ns; /* 0 selects the layout of version 0.5 */
-    struct sessions *one = opened(retention_ns), *copy = opened(retention_ns), *corrupt = opened(retention_ns);
+    const uint32_t level = count % 4 < 2 ? FORMAT_LEVEL : FORMAT_LEVEL_MIN;
+    struct sessions *one = opened(retention_ns, level), *copy = opened(retention_ns, level);
+    struct sessions *corrupt = opened(retention_ns, level);
     uint64_t state_bytes, again_bytes;
     happen(one, bytes, count / 2);
     uint8_t *state = written(one, &state_bytes);

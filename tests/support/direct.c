@@ -120,7 +120,20 @@ static void begin(struct direct *direct)
 
 static uint64_t direct_session(const struct direct *direct)
 {
-    return direct->key == 0 ? 0 : UINT64_C(1) << 63 | (direct->is_key_brief ? LOCKSTEP_KEY_IS_BRIEF : 0);
+    if (direct->key == 0) return 0;
+
+    /* As in a node, the id depends on the name. A first letter is enough here. */
+    const uint64_t name = direct->client != NULL ? (uint8_t)direct->client[0] : 0;
+    return UINT64_C(1) << 63 | (direct->is_key_brief ? LOCKSTEP_KEY_IS_BRIEF : 0) | name;
+}
+
+static const uint8_t *direct_shared_key(struct direct *direct)
+{
+    if (direct->key == 0 || !direct->is_key_shared || direct->client == NULL) return NULL;
+
+    direct->shared_key[0] = UINT64_C(1) << 63;
+    direct->shared_key[1] = direct->key;
+    return (const uint8_t *)direct->shared_key;
 }
 
 static void apply_kind(struct direct *direct, uint32_t kind, const void *payload, size_t bytes)
@@ -138,6 +151,7 @@ static void apply_kind(struct direct *direct, uint32_t kind, const void *payload
         .method = direct->method,
         .session = direct_session(direct),
         .seq = direct->key,
+        .shared_key = direct_shared_key(direct),
         .client = direct->client != NULL ? direct->client : "",
         .time_ns = direct->time_ns != 0 ? direct->time_ns : direct->position * 1000,
         .resumed_ns = direct->resumed_ns,
@@ -211,7 +225,9 @@ int32_t direct_request(struct direct *direct, enum pb_kind kind, struct slice re
     }
 
     const struct lockstep_runtime *runtime = runtime_of(direct->table);
-    const struct lockstep_command command = {.kind = kind,
+    const struct lockstep_command command = {.size = sizeof command,
+                                             .kind = kind,
+                                             .shared_key = direct_shared_key(direct),
                                              .session = direct_session(direct),
                                              .seq = direct->key,
                                              .client = direct->client != NULL ? direct->client : "",
@@ -227,6 +243,8 @@ int32_t direct_request(struct direct *direct, enum pb_kind kind, struct slice re
         direct_query_kind(direct, kind, request.data, request.size);
     } else if (direct->recalled == RUNTIME_KEY_REPEATED) {
         direct_set_reply(direct, first.code, slice_of_bytes(first.reply.bytes, first.reply.count));
+    } else if (direct->recalled == RUNTIME_KEY_OF_OTHER_CLIENT) {
+        direct_set_reply(direct, first.code, slice_of(""));
     } else if (direct->recalled == RUNTIME_KEY_SHARE_USED || direct->recalled == RUNTIME_KEY_TOO_OLD) {
         direct_set_reply(direct, 0, slice_of(""));
     } else {

@@ -25,6 +25,8 @@ struct direct {
     const char *client;                /* of the next commands and queries; NULL = no name */
     uint64_t key;                      /* the idempotency key of the next commands; 0 = none */
     bool is_key_brief;
+    bool is_key_shared; /* the key counts for all clients, as a generated one does */
+    uint64_t shared_key[2];
     uint64_t key_date_ms;      /* of that key, for an Ask; 0 = none */
     uint64_t key_retention_ns; /* of the host */
     int recalled;              /* the enum runtime_key of the last request */

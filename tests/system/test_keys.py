@@ -106,6 +106,27 @@ class Keys(Case):
         cluster.wait_hashes(60)
         say(f"{COMMANDS} commands in {seconds:.0f} s, {KILLS} leaders killed; orders, fast and slow calls: {counts}")
 
+    def test_an_operator_who_repeats_a_generated_key_gets_the_outcome_without_the_reply(self):
+        cluster = self.cluster(nodes=2, tls=True)
+        shop, operator = (cluster.grant(name, ["read", "write"]) for name in ("shop", "operator"))
+        cluster.start().ready()
+        as_shop, as_operator = self.stub(cluster, shop), self.stub(cluster, operator)
+        paid, refused = (channel_file().generate_key() for _ in range(2))
+
+        self.assertEqual(as_shop(b"incr n 100", paid).reply, b"100")
+        rejection = as_shop(b"no such command", refused)
+        self.assertTrue(rejection.code and rejection.reply)
+
+        for command, status in ((b"incr n 100", "ALREADY_EXISTS"), (b"incr n 1", "INVALID_ARGUMENT")):
+            with self.assertRaises(grpc.RpcError) as caught:
+                as_operator(command, paid)
+            self.assertEqual(caught.exception.code().name, status)
+
+        repeated = as_operator(b"no such command", refused)
+        self.assertEqual((repeated.code, repeated.reply, repeated.is_repeated), (rejection.code, b"", True))
+        self.assertEqual(as_shop(b"incr n 100", paid).reply, b"100")
+        self.assertEqual(as_shop(b"incr n 0").reply, b"100")
+
     def test_a_client_beyond_its_share_is_named_until_the_retention_is_lowered(self):
         cluster = self.cluster(nodes=1, tls=True, sections={"testing": {"keys": 8, "session_expiry": "1s"}})
         bulk, shop = (cluster.grant(name, ["write"]) for name in ("bulk", "shop"))

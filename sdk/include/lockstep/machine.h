@@ -123,6 +123,10 @@ struct lockstep_command {
      * that clients have seen. */
     uint64_t cluster_id;
     uint64_t method; /* of a LOCKSTEP_CALL: the row in the service's `methods` */
+
+    /* Since 0.7. Only for a runtime that keeps idempotency keys itself. If the key counts for all clients: the session
+     * and the seq that it has for a client without a name, as 16 unaligned bytes. Otherwise NULL. */
+    const uint8_t *shared_key;
 };
 
 struct lockstep_payload {

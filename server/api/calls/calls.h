@@ -90,9 +90,10 @@ struct call {
     struct pacer_group *flow; /* NULL: the call has not asked for a turn */
     struct pacer_waiter waiter;
 
-    uint32_t work;        /* slot in api->works, of a unary call or a service call */
-    struct key_id key;    /* the idempotency key (E11); zero: none */
-    uint64_t key_date_ms; /* 0 = that key has no date */
+    uint32_t work;            /* slot in api->works, of a unary call or a service call */
+    struct key_id key;        /* the idempotency key (E11); zero: none */
+    struct key_id shared_key; /* its shared id; zero: none */
+    uint64_t key_date_ms;     /* 0 = that key has no date */
     bool unary;
     bool has_default_deadline; /* the client set no deadline, so the server may extend the default */
     bool key_is_brief;         /* the client asked for a short-lived key with `lockstep-key-minutes: 1` */
@@ -356,7 +357,11 @@ const char *call_unserved_text(const struct api *api, struct slice path);
 #define CALL_OVERLOADED "the cluster is overloaded, and cannot apply the command in time; back off and try again"
 
 /* The message for LOCKSTEP_EREPLIED. */
-#define CALL_REPLY_EVICTED "the command was applied, once; its reply is no longer kept"
+#define CALL_REPLY_EVICTED "the command was applied, once; its reply is no longer kept, or belongs to another client"
+
+/* Whether the reply stands for a rejection of the call's key whose text is gone, or belongs to another client. If so,
+ * *ret is that rejection without a text. */
+bool call_recall_rejection(const struct call *call, const struct reply *reply, struct reply *ret);
 
 /* End the call with an error of the node: status, message and trailers follow from the error.
  * what  the subject of the message: "the command", "the query" */

@@ -129,6 +129,19 @@ static const struct reply *reply_for_client(const struct api *api, const struct 
     return reply->position == 0 || reply->code >= LOCKSTEP_MOVED ? &unknown : reply;
 }
 
+bool call_recall_rejection(const struct call *call, const struct reply *reply, struct reply *ret)
+{
+    if (reply->error != LOCKSTEP_EREPLIED || reply->code == 0 || call->key.seq == 0) return false;
+    if (reply_for_client(call_api(call), reply) != reply) return false;
+
+    /* This code of entities is no rejection, and a client cannot act on it without the reply. */
+    if (reply->code == LOCKSTEP_PENDING) return false;
+
+    *ret = (struct reply){
+        .code = reply->code, .position = reply->position, .body = (const uint8_t *)"", .is_repeated = true};
+    return true;
+}
+
 /* Like error_text(), but uses the reply's code and body for more detail. */
 static const char *reply_error_text(struct api *api, const struct reply *reply, const char *what,
                                     char scratch[API_ERROR_TEXT_BYTES_MAX])

@@ -99,6 +99,7 @@ static int rehearsal_begin(struct call *call, const struct node_command *command
                                      .is_rehearsal = true,
                                      .session = command->session,
                                      .seq = seq,
+                                     .shared_key = command->shared_key,
                                      .ret_place = &api->works[work].place};
     const int rc = node_query(api->node, &query, false, work);
     if (rc != 0) {

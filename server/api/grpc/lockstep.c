@@ -38,6 +38,7 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
                                        call->key.seq != 0 ? call_key(call, request.kind).session : request.session,
                                    .seq = call->key.seq != 0 ? call->key.seq : request.seq,
                                    .key_date_ms = call_key_date_ms(call, request.kind),
+                                   .shared_key = call->shared_key,
                                    .kind = (uint16_t)request.kind,
                                    .client = quota_name(call->connection->quota),
                                    .is_traced = call->may_retry && is_anonymous,
@@ -73,6 +74,9 @@ static void call_finish_put(struct call *call, int rc, const char *if_unread)
 
 static void propose_answered(struct call *call, const struct reply *outcome)
 {
+    struct reply rejection;
+    if (call_recall_rejection(call, outcome, &rejection)) outcome = &rejection;
+
     if (outcome->error != 0) {
         if (!retry_handles(call, outcome)) call_fail_reply(call, outcome, "the command");
     } else if (outcome->is_provisional && call->key.seq != 0) {

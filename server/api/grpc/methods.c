@@ -422,6 +422,9 @@ static void method_call_handle_answer(struct call *call, const struct reply *ans
 
 void method_call_answered(struct call *call, const struct reply *answer)
 {
+    struct reply rejection;
+    if (call_recall_rejection(call, answer, &rejection)) answer = &rejection;
+
     if (call->method_call->is_waiting) call_api(call)->methods.asking--;
 
     if (answer->error != 0)
@@ -523,6 +526,7 @@ static int method_call_ask_node(struct call *call, struct method_request request
                                          .session = key.session,
                                          .seq = key.seq,
                                          .key_date_ms = key.seq != 0 ? call_key_date_ms(call, request.kind) : 0,
+                                         .shared_key = key.seq != 0 ? call->shared_key : key,
                                          .is_traced = call->may_retry && key.seq == 0,
                                          .timeout_ns = call_left_ns(call, 0),
                                          .client = quota_name(call->connection->quota),

@@ -71,7 +71,9 @@ static bool call_take_key(struct call *call, struct slice text)
         return false;
     }
 
-    call->key = key_id_of(quota_name(call->connection->quota), text.data, text.size);
+    const char *client = quota_name(call->connection->quota);
+    call->key = key_id_of(client, text.data, text.size);
+    call->shared_key = key_shared_id_of(client, text.data, text.size);
     call->key_date_ms = key_text_date_ms(text.data, text.size);
     return true;
 }

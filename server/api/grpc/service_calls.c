@@ -274,6 +274,7 @@ static int service_call_propose(struct service_call *service_call, const struct 
     const struct node_command command = {.session = call->key.session,
                                          .seq = call->key.seq,
                                          .key_date_ms = call->key_date_ms,
+                                         .shared_key = call->shared_key,
                                          .kind = COMMAND_CALL,
                                          .is_traced = call->key.seq == 0 && !service_call->is_pipelined,
                                          .client = quota_name(call->connection->quota),
@@ -544,8 +545,9 @@ static void service_call_applied(struct call *call, const struct reply *outcome)
     if (outcome->error == 0 || outcome->error == LOCKSTEP_EREPLIED) service_call->position = outcome->position;
 
     if (outcome->error == LOCKSTEP_EREPLIED && outcome->code != 0) {
-        service_call_refuse(call, outcome->code,
-                            lockstep_text("the first copy was rejected; its text is no longer kept"));
+        service_call_refuse(
+            call, outcome->code,
+            lockstep_text("the first copy was rejected; its text is no longer kept, or belongs to another client"));
     } else if (outcome->error == LOCKSTEP_EREPLIED) {
         service_call_conclude(call, GRPC_ALREADY_EXISTS, CALL_REPLY_EVICTED, NULL, 0);
     } else if (outcome->error != 0 && service_call->ahead_count > 0) {

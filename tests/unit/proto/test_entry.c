@@ -178,6 +178,31 @@ TEST(name_must_be_printable_and_end_within_its_command)
     }
 }
 
+TEST(shared_key_follows_the_name_and_needs_version_700)
+{
+    struct command_header command = {.bytes = 5, .client_bytes = 4, .shared_key_bytes = COMMAND_SHARED_KEY_BYTES};
+    make(1, 25);
+    command_write(entry + ENTRY_HEADER_BYTES, &command, "put a", "ops");
+    command_write_shared_key(entry + ENTRY_HEADER_BYTES, &command, "0123456789abcdef");
+    reseal();
+    ck_assert_int_eq(check(), LOCKSTEP_ECORRUPT);
+
+    header.version = ENTRY_VERSION_WITH_SHARED_KEYS;
+    reseal();
+    ck_assert_int_eq(check(), 0);
+
+    struct entry_cursor cursor = entry_cursor(entry, &header);
+    struct command_view view;
+    ck_assert(entry_cursor_next(&cursor, &view) && cursor.at == cursor.end);
+    ck_assert_str_eq(view.client, "ops");
+    ck_assert_mem_eq(command_shared_key(&view), "0123456789abcdef", COMMAND_SHARED_KEY_BYTES);
+
+    command.shared_key_bytes++;
+    memcpy(entry + ENTRY_HEADER_BYTES, &command, sizeof command);
+    reseal();
+    ck_assert_int_eq(check(), LOCKSTEP_ECORRUPT);
+}
+
 TEST(term_entry_with_a_body_is_refused)
 {
     make(1, 5);

@@ -284,8 +284,15 @@ void entry_begin(struct runner_rig *rig)
 void entry_add_bytes(struct runner_rig *rig, const void *payload, uint32_t bytes)
 {
     struct command_header command = {.bytes = bytes, .kind = rig->kind, .session = rig->session, .seq = rig->seq};
-    lk_assert(rig->open.bytes + command_bytes(bytes) <= sizeof open_entry);
-    rig->open.bytes += (uint32_t)command_write(open_entry + rig->open.bytes, &command, payload, "");
+    if (rig->shared_key.session != 0) {
+        command.shared_key_bytes = COMMAND_SHARED_KEY_BYTES;
+        rig->open.version = ENTRY_VERSION_WITH_SHARED_KEYS;
+    }
+
+    uint8_t *at = open_entry + rig->open.bytes;
+    lk_assert(rig->open.bytes + command_bytes(command_content_bytes(&command)) <= sizeof open_entry);
+    rig->open.bytes += (uint32_t)command_write(at, &command, payload, "");
+    command_write_shared_key(at, &command, &rig->shared_key);
     rig->open.count++;
 }
 

@@ -53,7 +53,8 @@ struct runner_rig {
     struct entry_header open;     /* the entry being written */
     uint64_t session, seq;        /* of the next command */
     uint16_t kind;
-    uint32_t format_level; /* of the next configuration */
+    struct key_id shared_key; /* of the next commands */
+    uint32_t format_level;    /* of the next configuration */
 
     uint64_t look_ns, now_ns; /* look_ns passes at each look at the clock; 0 = the runner has no clock */
     bool rests;               /* for the runner_env */

@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "base/buffer.h"
+#include "base/formats.h"
 #include "base/random.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner/session_packing.h"
@@ -25,12 +26,14 @@ static struct reply answer;
 static uint64_t now_ns;
 static log_position position;
 static uint64_t retention_ns;
+static uint32_t format_level;
 static const char *client;
 
 static struct sessions *opened(uint64_t hash_key)
 {
     struct sessions *sessions;
     ck_assert_int_eq(sessions_open(&limits, hash_key, &sessions), 0);
+    sessions_set_format_level(sessions, format_level);
     sessions_set_key_retention(sessions, retention_ns);
     return sessions;
 }
@@ -40,6 +43,7 @@ static void set_up(void)
     limits = (struct session_limits){
         .window = 8, .sessions_max = 4, .replies_bytes = 4096, .expiry_ns = 60 * SECOND, .keys_max = 3};
     retention_ns = 0;
+    format_level = FORMAT_LEVEL;
     client = "ann";
     table = opened(1);
     sessions_entry(table, true, now_ns = 10 * HOUR);
@@ -62,11 +66,18 @@ static void pass(uint64_t ns)
 static int propose_with(const char *key, const char *request, struct reply reply)
 {
     struct key_id id = key_id_of(client, key, strlen(key));
+    struct key_id shared = {0, 0};
+    if (format_level >= KEY_SHARED_FORMAT_LEVEL) shared = key_shared_id_of(client, key, strlen(key));
+
     const uint64_t date_ms = key_text_date_ms(key, strlen(key));
-    if (date_ms != 0 && retention_ns != 0) id.seq = key_seq_with_date(id.seq, date_ms);
+    if (date_ms != 0 && retention_ns != 0) {
+        id.seq = key_seq_with_date(id.seq, date_ms);
+        shared.seq = key_seq_with_date(shared.seq, date_ms);
+    }
 
     reply.position = ++position;
-    if (!sessions_judge_key(table, id, client, request, strlen(request), &answer)) return answer.error;
+    if (!sessions_judge_key(table, (struct key_ids){id, shared}, client, request, strlen(request), &answer))
+        return answer.error;
     sessions_answered(table, id.session, id.seq, &reply);
     return APPLIED;
 }
@@ -252,6 +263,31 @@ static int propose_dated(uint64_t date_ns, unsigned number)
     return propose(key);
 }
 
+/* A key like those of the client libraries. Valid until the next call. */
+static const char *generated(uint64_t date_ns, unsigned number)
+{
+    static char key[64];
+    snprintf(key, sizeof key, "lockstep-%013" PRIu64 "-%032x", date_ns / 1000000, number);
+    return key;
+}
+
+static void set_format_level(uint32_t level)
+{
+    sessions_set_format_level(table, format_level = level);
+}
+
+/* Replace the table by one that is read from its snapshot. */
+static void restart(void)
+{
+    uint64_t bytes;
+    uint8_t *state = written(table, &bytes);
+    sessions_close(table);
+
+    table = opened(2);
+    ck_assert_int_eq(sessions_read(table, state, bytes), 0);
+    free(state);
+}
+
 /* Send new ordinary keys as this client until one is rejected. Returns how many were applied. */
 static unsigned use_share(const char *name)
 {
@@ -334,6 +370,107 @@ TEST(a_date_in_the_future_rejects_no_other_key_and_is_applied_once) /* E12 */
     ck_assert_int_eq(propose_dated(date_ns, 0), 0);
     pass(HOUR);
     ck_assert_int_eq(propose_dated(date_ns, 0), LOCKSTEP_EWINDOW);
+}
+
+TEST(a_key_from_a_fast_clock_is_recognized_until_its_date_is_too_old) /* E12 */
+{
+    const uint64_t date_ns = now_ns + 2 * HOUR;
+    begin_with(3, 60 * SECOND);
+    ck_assert_int_eq(propose_dated(date_ns, 0), APPLIED);
+    pass(60 * SECOND);
+
+    /* The key takes no space from ordinary keys, and its date rejects none from a slow clock. */
+    ck_assert_uint_eq(use_share("bulk"), 3);
+    client = "ann";
+    for (unsigned minute = 1; minute < 180; minute++) {
+        if (minute == 30) restart();
+        ck_assert_int_eq(propose_dated(date_ns, 0), LOCKSTEP_EREPLIED);
+        ck_assert_uint_eq(answer.position, 1);
+        pass(60 * SECOND - (minute == 179));
+    }
+    ck_assert_int_eq(propose_dated(now_ns - 2 * HOUR, 1), APPLIED);
+
+    pass(1);
+    ck_assert_int_eq(propose_dated(date_ns, 0), LOCKSTEP_EWINDOW);
+}
+
+TEST(only_the_newest_keys_from_fast_clocks_are_parked)
+{
+    const uint64_t date_ns = now_ns + 1000 * HOUR;
+    begin_with(KEYS_PARKED_MAX + 1, 60 * SECOND);
+    for (unsigned i = 0; i <= KEYS_PARKED_MAX; i++) ck_assert(propose_dated(date_ns, i) == APPLIED);
+    pass(HOUR);
+    restart();
+
+    ck_assert_uint_eq(sessions_key_count(table), KEYS_PARKED_MAX);
+    ck_assert_int_eq(propose_dated(date_ns, 1), LOCKSTEP_EREPLIED);
+    ck_assert_int_eq(propose_dated(date_ns, 0), APPLIED);
+    ck_assert_int_eq(propose_dated(now_ns, 0), APPLIED);
+}
+
+TEST_LOOP(keys_from_fast_clocks_are_parked_only_from_level_700, 0, 2)
+{
+    const uint64_t date_ns = now_ns + 2 * HOUR;
+    const bool is_finalized = _i == 1;
+    format_level = 600;
+    begin_with(3, 60 * SECOND);
+    ck_assert_int_eq(propose_dated(date_ns, 0), APPLIED);
+
+    if (is_finalized) set_format_level(700);
+    pass(HOUR);
+    restart();
+    ck_assert_uint_eq(sessions_key_count(table), is_finalized ? 1 : 0);
+}
+
+static const char *const names[] = {"ann", "bob", ""};
+
+TEST_LOOP(another_client_gets_the_outcome_of_a_generated_key_but_never_the_reply, 0, 6) /* E11 */
+{
+    const char *owner = names[_i % 3];
+    const uint64_t date_ns = _i < 3 ? now_ns : now_ns + 2 * HOUR;
+    begin_with(3, 600 * SECOND);
+    client = owner;
+    ck_assert_int_eq(propose(generated(date_ns, 0)), APPLIED);
+    ck_assert_int_eq(propose_with(generated(date_ns, 1), "request", reply_of(9, 5)), APPLIED);
+
+    for (unsigned i = 0; i < 6; i++) {
+        if (i == 3) restart();
+        client = names[i % 3];
+
+        for (unsigned number = 0; number < 2; number++) {
+            ck_assert_int_eq(propose(generated(date_ns, number)), client == owner ? 0 : LOCKSTEP_EREPLIED);
+            ck_assert_uint_eq(answer.body_bytes, client == owner ? 5 : 0);
+            ck_assert_int_eq(answer.code, number == 0 ? 0 : 9);
+            ck_assert_uint_eq(answer.position, number + 1);
+        }
+        ck_assert_int_eq(propose_with(generated(date_ns, 0), "other", reply_of(0, 0)), LOCKSTEP_EINVAL);
+    }
+    ck_assert_uint_eq(sessions_key_count(table), 2);
+}
+
+TEST(short_and_undated_keys_stay_with_their_client)
+{
+    char short_key[64];
+    snprintf(short_key, sizeof short_key, "lockstep-%013" PRIu64 "-%031d", now_ns / 1000000, 0);
+    begin_with(16, 600 * SECOND);
+
+    for (unsigned i = 0; i < 3; i++) {
+        client = names[i];
+        ck_assert_int_eq(propose(short_key), APPLIED);
+        ck_assert_int_eq(propose("order-0123456789abcdef0123456789abcdef0123456789abcdef0123456789"), APPLIED);
+    }
+}
+
+TEST(a_generated_key_from_before_level_700_keeps_its_reply)
+{
+    format_level = 600;
+    begin_with(3, 600 * SECOND);
+    ck_assert_int_eq(propose(generated(now_ns, 0)), APPLIED);
+
+    format_level = 700;
+    restart();
+    ck_assert_int_eq(propose(generated(now_ns, 0)), 0);
+    ck_assert_mem_eq(answer.body, "reply", 5);
 }
 
 TEST(a_key_is_still_found_after_the_cluster_has_begun_to_use_dates)
@@ -503,15 +640,15 @@ static size_t check_unpacking(const uint8_t *state, uint64_t bytes)
     return packed_bytes;
 }
 
-TEST_LOOP(a_packed_key_takes_18_bytes_beside_its_reply_unless_an_older_version_must_read_it, 0, 2)
+TEST_LOOP(a_packed_key_takes_18_bytes_beside_its_reply_unless_an_older_version_must_read_it, 0, 3)
 {
     enum { KEY_COUNT = 1000, BODY_BYTES = 5, KEYS_PER_ENTRY = 20 };
-    const bool is_finalized = _i == 1;
+    const bool is_finalized = _i >= 1, are_shared = _i == 2;
     limits.replies_bytes = 1 << 16;
     begin_with(KEY_COUNT, is_finalized ? 600 * SECOND : 0);
     for (unsigned i = 0; i < KEY_COUNT; i++) {
         if (i % KEYS_PER_ENTRY == 0) pass(SECOND / 1000);
-        ck_assert_int_eq(propose_dated(now_ns, i), APPLIED);
+        ck_assert_int_eq(are_shared ? propose(generated(now_ns, i)) : propose_dated(now_ns, i), APPLIED);
     }
 
     uint64_t bytes;
@@ -562,12 +699,12 @@ static uint64_t happen(struct random *random, uint64_t count)
             pass(random_below(random, 300) == 0 ? HOUR : random_below(random, 9 * SECOND));
         if (random_below(random, 500) == 0) sessions_entry(table, true, now_ns -= random_below(random, 30 * SECOND));
 
-        /* Half of the keys have a date, up to 16 s behind or ahead. */
-        char key[64] = {(char)random_between(random, 1, 255)};
+        /* Half of the keys have a date, up to 16 s behind or ahead. Half of those count for all clients. */
+        char key[KEY_TEXT_BYTES_MAX] = {(char)random_between(random, 1, 255)};
         const uint64_t date_s = (now_ns / SECOND / 8 + random_below(random, 4) - 1) * 8;
         if (random_chance(random, 1, 2))
-            snprintf(key, sizeof key, "lockstep-%010" PRIu64 "000-%d", date_s, key[0] & 15);
-        client = key[0] & 2 ? "ann" : "bob";
+            snprintf(key, sizeof key, "lockstep-%010" PRIu64 "000-%0*d", date_s, key[0] & 1 ? 32 : 1, key[0] & 15);
+        client = names[random_below(random, 3)];
         size_t bytes = random_below(random, 50) == 0 ? 3000 : random_below(random, 40);
         int rc = propose_with(key, random_below(random, 20) == 0 ? "other" : "request", reply_of(key[0] & 1, bytes));
         digest = digest * 31 + (rc == APPLIED ? 0 : (uint64_t)rc + answer.position * 64 + answer.body_bytes);

@@ -719,9 +719,10 @@ TEST_LOOP(a_rehearsal_tells_whether_a_command_fails_and_has_no_effects, 0, sizeo
     ck_assert_str_eq(rig_line(&rig), "");
 }
 
-TEST(a_retry_survives_its_rehearsal_even_if_the_command_would_now_crash)
+TEST_LOOP(a_retry_survives_its_rehearsal_even_if_the_command_would_now_crash, 0, 2)
 {
     const struct key_id key = key_id_of("", "a", 1), other = key_id_of("", "b", 1);
+    if (_i == 1) rig.shared_key = key_id_of("", "shared", 6);
     ops.is_isolated = is_always_isolated;
     rig.session = key.session;
     rig.seq = key.seq;
@@ -729,8 +730,9 @@ TEST(a_retry_survives_its_rehearsal_even_if_the_command_would_now_crash)
     rig_commit(&rig);
     rig_run(&rig);
 
-    ck_assert_int_eq(rehearse((struct query_record){.rehearsal = {.session = key.session, .seq = key.seq}}, "first"),
-                     0);
+    const struct query_record retry = {
+        .rehearsal = {.session = key.session, .seq = key.seq, .shared_key = rig.shared_key}};
+    ck_assert_int_eq(rehearse(retry, "first"), 0);
     ck_assert_int_eq(
         rehearse((struct query_record){.rehearsal = {.session = other.session, .seq = other.seq}}, "first"),
         LOCKSTEP_EMACHINE);

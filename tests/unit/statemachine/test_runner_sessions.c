@@ -434,6 +434,23 @@ TEST(a_command_whose_key_the_runtime_keeps_gets_the_first_answer_even_if_it_is_s
     rig_close(&rig);
 }
 
+TEST(a_skipped_command_keeps_its_shared_key) /* X7 */
+{
+    const struct key_id ann = key_id_of("ann", "a", 1), bob = key_id_of("bob", "a", 1);
+    start_keeper();
+    rig.shared_key = key_id_of("", "a", 1);
+
+    rig_skip(&rig, put_with_key(ann), ann.session, ann.seq);
+    run();
+    expect_skipped(1, 1);
+
+    put_with_key(bob);
+    run();
+    expect_skipped(2, 1);
+    ck_assert_uint_eq(keeper.applied, 0);
+    rig_close(&rig);
+}
+
 TEST(a_skipped_message_is_called_skipped_even_if_the_table_of_keys_is_full) /* X7 */
 {
     start_keeper();

@@ -195,6 +195,7 @@ static void print_reply_or_key(void)
     if (machine->recalled == RUNTIME_KEY_SHARE_NEAR) verdict = "half of the share is used";
     if (machine->recalled == RUNTIME_KEY_SHARE_USED) verdict = "the share is used";
     if (machine->recalled == RUNTIME_KEY_TOO_OLD) verdict = "the key is too old";
+    if (machine->recalled == RUNTIME_KEY_OF_OTHER_CLIENT && machine->code == 0) verdict = "applied for another client";
 
     if (verdict == NULL)
         print_reply();
@@ -224,6 +225,7 @@ static void step(const char *line, size_t bytes)
     if (strcmp(verb, "as") == 0) step_as(text);
     if (strcmp(verb, "key") == 0) machine->key = number;
     if (strcmp(verb, "brief") == 0) machine->is_key_brief = number != 0;
+    if (strcmp(verb, "shared") == 0) machine->is_key_shared = number != 0;
     if (strcmp(verb, "date") == 0) machine->key_date_ms = number * 1000;
     if (strcmp(verb, "retention") == 0) machine->key_retention_ns = twin->key_retention_ns = LOCKSTEP_SECONDS(number);
     if (strcmp(verb, "tick") == 0) step_tick(LOCKSTEP_TICK, number);

@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_keys.c - idempotency keys over whole nodes: the retention, the change of level, and the time (E11, E12). */
+#include <inttypes.h>
+
 #include "tests/unit/server/node/machines.h"
 
 TEST_FIXTURE(NULL, finish);
@@ -10,6 +12,18 @@ static uint32_t propose_key(unsigned i, unsigned number, uint64_t date_ms)
     return cluster_propose_as(
         cluster, i,
         (struct node_command){.session = id.session, .seq = id.seq, .key_date_ms = date_ms, .client = "ann"});
+}
+
+/* Propose a command with a generated key as this client. */
+static uint32_t propose_generated(unsigned i, const char *client, const char *key)
+{
+    const struct key_id id = key_id_of(client, key, strlen(key));
+    return cluster_propose_as(cluster, i,
+                              (struct node_command){.session = id.session,
+                                                    .seq = id.seq,
+                                                    .key_date_ms = key_text_date_ms(key, strlen(key)),
+                                                    .shared_key = key_shared_id_of(client, key, strlen(key)),
+                                                    .client = client});
 }
 
 static uint64_t wall_ms(void)
@@ -31,14 +45,14 @@ static void install_builds(uint32_t level)
         cluster_build_install(cluster, i, (struct node_build){.levels = {LEVEL_WITHOUT_RETENTION, level}});
 }
 
-/* A cluster that was bootstrapped by lockstep 0.5, and is ready to be finalized. */
-static void begin_upgraded(void)
+/* A cluster that was bootstrapped at this level, and is ready to be finalized. */
+static void begin_upgraded_from(uint32_t level)
 {
     struct cluster_options options = {
         .nodes = node_count = 3, .seed = unit_seed(1), .sessions = cluster_session_limits()};
     options.sessions.keys_max = 4;
     cluster = cluster_open(&options);
-    install_builds(LEVEL_WITHOUT_RETENTION);
+    install_builds(level);
     for (unsigned i = 0; i < node_count; i++) start_node(i);
     ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
 
@@ -66,7 +80,7 @@ TEST(retention_of_a_new_cluster_can_be_changed_within_limits_and_survives_a_rest
 
 TEST(upgrade_keeps_the_keys_and_the_old_retention_until_the_operator_sets_one)
 {
-    begin_upgraded();
+    begin_upgraded_from(LEVEL_WITHOUT_RETENTION);
     expect_refusal(set_retention(600), "finalize-upgrade");
     const uint32_t first = propose_key(follower, 0, wall_ms());
     const log_position position = outcome_of(first).position;
@@ -85,7 +99,7 @@ TEST(upgrade_keeps_the_keys_and_the_old_retention_until_the_operator_sets_one)
 
 TEST(follower_that_has_missed_the_upgrade_cannot_bring_an_evicted_key_back) /* E12 */
 {
-    begin_upgraded();
+    begin_upgraded_from(LEVEL_WITHOUT_RETENTION);
     const struct node_machine_request finalize = {.action = NODE_MACHINE_FINALIZE_UPGRADE};
     cluster_pause(cluster, follower, true);
     expect_done(operate(leader, finalize));
@@ -103,6 +117,36 @@ TEST(follower_that_has_missed_the_upgrade_cannot_bring_an_evicted_key_back) /* E
     cluster_run(cluster, SECOND);
     ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, first, follower, true)).error, LOCKSTEP_EWINDOW);
     expect_words(warnings_of(leader), "the client ann has sent an idempotency key whose date is too old");
+}
+
+TEST(generated_key_is_applied_once_although_a_follower_has_missed_the_change_to_level_700) /* E11 */
+{
+    char before[64], after[64];
+    begin_upgraded_from(600);
+    snprintf(before, sizeof before, "lockstep-%013" PRIu64 "-%032d", wall_ms(), 1);
+    snprintf(after, sizeof after, "lockstep-%013" PRIu64 "-%032d", wall_ms(), 2);
+
+    /* Below level 700 the log has no shared ids, so this key stays with its client. */
+    const uint32_t old = propose_generated(leader, "ann", before);
+    const log_position old_position = outcome_of(old).position;
+    cluster_pause(cluster, follower, true);
+    expect_done(operate(leader, (struct node_machine_request){.action = NODE_MACHINE_FINALIZE_UPGRADE}));
+
+    const uint32_t first = propose_generated(leader, "ann", after);
+    const log_position position = outcome_of(first).position;
+
+    /* The follower forwards the copy before it has read what it has missed. */
+    cluster_pause(cluster, follower, false);
+    ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, first, follower, true)).error, LOCKSTEP_EUNAVAILABLE);
+
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_eq(outcome_of(cluster_propose_again(cluster, first, follower, true)).position, position);
+    ck_assert_uint_eq(outcome_of(cluster_propose_again(cluster, old, follower, true)).position, old_position);
+
+    /* The rig gives each proposal a payload of its own, so another client's use of a key is another request. */
+    ck_assert_int_eq(outcome_of(propose_generated(follower, "bob", after)).error, LOCKSTEP_EINVAL);
+    ck_assert_int_eq(outcome_of(propose_generated(follower, "bob", before)).state, PROPOSAL_APPLIED);
+    expect_healthy(CLUSTER_V1);
 }
 
 TEST(node_tells_the_time_of_the_majority_only_for_a_wrong_date)
