@@ -56,6 +56,9 @@ struct pending {
     struct kept_id key;
 };
 
+/* Build the key under which a settled reply is kept: the entity's address followed by the reply's number. */
+struct slice replies_result_key(const struct address *address, uint64_t number, char ret[UINT8_MAX]);
+
 struct replies *replies_open(void); /* for free(); NULL = out of memory */
 
 /* Defer the reply to the client's request that is being handled. `answer` is the layout that the rule declares, or

@@ -8,6 +8,10 @@
  *
  * Replies stay for an hour while they use less than an eighth of the quota. Beyond that the store is "crowded": a new
  * reply stays only for the cluster's key retention, and each client may add only its share in that time.
+ *
+ * A key that counts for all clients gets a second row under its shared id: an "alias", which has the outcome without
+ * the reply. The first row stays under the client's own id, where a shard of a lower format level, or an older version
+ * of the plugin, looks for it.
  * Rule, defined in ../README.md: Y34 once-by-key. */
 #include <sys/param.h>
 #include <xxhash.h>
@@ -22,9 +26,14 @@
  * date that is slightly ahead, and a move to a shard whose clock is behind. */
 #define KEPT_DATED_NS (LOCKSTEP_MILLISECONDS(KEY_DATE_BEHIND_MS) + LOCKSTEP_SECONDS(15))
 
+/* A key from a fast clock stays until its date is too old, but at most this long. That covers every wrong time zone,
+ * and the longest wait for a deferred reply. */
+#define KEPT_AHEAD_NS_MAX LOCKSTEP_HOURS(28)
+
 enum {
     KEPT_FORGOTTEN_MAX = 4096, /* by one tick */
     KEPT_SHARE_DIVISOR = 16,   /* a client's share is this fraction of the quota */
+    KEPT_AHEAD_DIVISOR = 128,  /* likewise the share of all keys from fast clocks */
 };
 
 struct kept_head {
@@ -34,6 +43,15 @@ struct kept_head {
     uint64_t meaning;         /* kept_meaning_of() the message; 0 = the message could not be read */
     uint64_t index, position; /* of the command */
 };
+
+/* The whole record of an alias. Its size tells it from a key with a reply. */
+struct kept_alias {
+    uint32_t check;
+    int32_t code;
+    uint64_t meaning;
+    uint64_t reply_number; /* for LOCKSTEP_PENDING */
+};
+static_assert(sizeof(struct kept_alias) < sizeof(struct kept_head), "kept_read() does not take an alias for a key");
 
 static size_t kept_head_bytes(uint8_t type)
 {
@@ -83,13 +101,11 @@ void kept_add_result(struct entities *e, struct slice key, uint32_t client, stru
                      kept_head_bytes(KEPT_ROW_RESULT), reply, kept_timer_ns(e, kept_ns));
 }
 
-/* Read a kept reply. Returns false if there is none. ret->reply points into the row, and is valid until the next
- * change. */
-static bool kept_load(const struct entities *e, uint8_t type, struct slice key, struct kept_head *head,
-                      struct runtime_answer *ret)
+/* Read a kept reply. Returns false if the row is NULL or has none. ret->reply points into the row, and is valid until
+ * the next change. */
+static bool kept_read(const struct row *row, uint8_t type, struct kept_head *head, struct runtime_answer *ret)
 {
     const size_t head_bytes = kept_head_bytes(type);
-    const struct row *row = system_row_find(e, type, key).row;
     if (row == NULL || row->record_bytes < head_bytes) return false;
 
     *head = (struct kept_head){0};
@@ -105,7 +121,7 @@ static bool kept_load(const struct entities *e, uint8_t type, struct slice key, 
 bool kept_find_result(const struct entities *e, struct slice key, uint32_t client, struct runtime_answer *ret)
 {
     struct kept_head head;
-    return kept_load(e, KEPT_ROW_RESULT, key, &head, ret) && head.check == client;
+    return kept_read(system_row_find(e, KEPT_ROW_RESULT, key).row, KEPT_ROW_RESULT, &head, ret) && head.check == client;
 }
 
 /* --- forgetting --- */
@@ -144,7 +160,7 @@ uint64_t kept_time_left_ns(const struct entities *e, uint64_t due_ns)
 
 void kept_unpack(const struct entities *e, struct row *row, char *record)
 {
-    uint64_t due_ns = e->time_ns - e->kept_lag_ns + MIN(row->due_ns, KEPT_NS + KEPT_STEP_NS);
+    uint64_t due_ns = e->time_ns - e->kept_lag_ns + MIN(row->due_ns, KEPT_AHEAD_NS_MAX + KEPT_STEP_NS);
     if (row->due_ns != NEVER) row->due_ns = due_ns - due_ns % KEPT_STEP_NS + KEPT_STEP_NS;
 
     /* A position in the other shard's log means nothing here, so use that of the current command. */
@@ -155,12 +171,23 @@ void kept_unpack(const struct entities *e, struct row *row, char *record)
 
 /* --- shares --- */
 
-/* A share is a leaky bucket that drains in one retention. Each key adds its fraction of that time to the client's
- * "debt". The debt is the timer of a row, so an idle client leaves nothing behind. The row's key is a hash of the
- * client's name, which is shorter than the key of any result, and belongs to no bucket. Its record is the retention. */
-static uint64_t kept_share_key(const struct lockstep_command *command)
+/* A share is a leaky bucket that drains in one period. Each key adds its fraction of that time to the share's "debt".
+ * The debt is the timer of a row, so an idle client leaves nothing behind. The row's key is shorter than the key of any
+ * result, and belongs to no bucket. Its record is the period. */
+struct kept_share {
+    uint64_t key, period_ns, bytes;
+};
+
+static struct kept_share kept_share_of_client(const struct entities *e, const char *client)
 {
-    return XXH3_64bits(command->client, strlen(command->client));
+    return (struct kept_share){XXH3_64bits(client, strlen(client)), kept_retention_ns(e),
+                               usage_quota_bytes(e) / KEPT_SHARE_DIVISOR + 1};
+}
+
+/* Keys from fast clocks stay for many hours. Without a limit, they would keep the store crowded for all clients. */
+static struct kept_share kept_share_of_fast_clocks(const struct entities *e)
+{
+    return (struct kept_share){0, KEPT_AHEAD_NS_MAX, usage_quota_bytes(e) / KEPT_AHEAD_DIVISOR + 1};
 }
 
 /* Whether new ordinary keys count against shares. With the retention of version 0.5, only the quota limits them. */
@@ -169,27 +196,23 @@ static bool kept_has_shares(const struct entities *e)
     return usage_is_crowded_by_replies(e) && kept_retention_ns(e) > KEPT_NS_MIN;
 }
 
-/* A change of the retention cancels the debt. */
-static uint64_t kept_debt_ns(const struct entities *e, const struct lockstep_command *command)
+/* A change of the period cancels the debt. */
+static uint64_t kept_debt_ns(const struct entities *e, struct kept_share share, uint64_t time_ns)
 {
-    const uint64_t key = kept_share_key(command), retention_ns = kept_retention_ns(e);
-    const struct row *row = system_row_find(e, KEPT_ROW_RESULT, slice_of_bytes(&key, sizeof key)).row;
-    if (row == NULL || row->record_bytes != sizeof retention_ns) return 0;
-    if (memcmp(row_record(row), &retention_ns, sizeof retention_ns) != 0) return 0;
+    const struct row *row = system_row_find(e, KEPT_ROW_RESULT, slice_of_bytes(&share.key, sizeof share.key)).row;
+    if (row == NULL || row->record_bytes != sizeof share.period_ns) return 0;
+    if (memcmp(row_record(row), &share.period_ns, sizeof share.period_ns) != 0) return 0;
 
-    return row->due_ns - MIN(row->due_ns, command->time_ns - e->kept_lag_ns);
+    return row->due_ns - MIN(row->due_ns, time_ns - e->kept_lag_ns);
 }
 
-static void kept_charge(struct entities *e, uint64_t bytes)
+static void kept_charge(struct entities *e, struct kept_share share, uint64_t bytes)
 {
-    const uint64_t key = kept_share_key(e->command), retention_ns = kept_retention_ns(e);
-    const uint64_t share_bytes = usage_quota_bytes(e) / KEPT_SHARE_DIVISOR + 1;
-
     /* Microseconds keep the product within 64 bits. */
-    const uint64_t cost_ns = (retention_ns / 1000 * MIN(bytes, share_bytes) / share_bytes + 1) * 1000;
-    system_row_store(&e->background, KEPT_ROW_RESULT, slice_of_bytes(&key, sizeof key), &retention_ns,
-                     sizeof retention_ns, slice_of(""),
-                     e->time_ns - e->kept_lag_ns + kept_debt_ns(e, e->command) + cost_ns);
+    const uint64_t cost_ns = (share.period_ns / 1000 * MIN(bytes, share.bytes) / share.bytes + 1) * 1000;
+    system_row_store(&e->background, KEPT_ROW_RESULT, slice_of_bytes(&share.key, sizeof share.key), &share.period_ns,
+                     sizeof share.period_ns, slice_of(""),
+                     e->time_ns - e->kept_lag_ns + kept_debt_ns(e, share, e->command->time_ns) + cost_ns);
 }
 
 /* --- idempotency keys --- */
@@ -214,7 +237,7 @@ static int kept_admit_key(const struct entities *e, const struct lockstep_comman
     }
     if (kept_is_brief(kept_id_of(command)) || !kept_has_shares(e)) return RUNTIME_KEY_NEW;
 
-    const uint64_t debt_ns = kept_debt_ns(e, command);
+    const uint64_t debt_ns = kept_debt_ns(e, kept_share_of_client(e, command->client), command->time_ns);
     if (debt_ns >= kept_retention_ns(e)) return RUNTIME_KEY_SHARE_USED;
     return debt_ns >= kept_retention_ns(e) / 2 ? RUNTIME_KEY_SHARE_NEAR : RUNTIME_KEY_NEW;
 }
@@ -230,6 +253,14 @@ struct kept_id kept_id_for_later(const struct entities *e)
 struct kept_id kept_id_of(const struct lockstep_command *command)
 {
     return command->session >> 63 != 0 ? (struct kept_id){command->session, command->seq} : (struct kept_id){0, 0};
+}
+
+/* The id under which every client finds the command's key; zero = the key has no second id. */
+static struct kept_id kept_shared_id_of(const struct lockstep_command *command)
+{
+    struct kept_id id = {0, 0};
+    if (LOCKSTEP_HAS(command, shared_key)) memcpy(&id, command->shared_key, sizeof id);
+    return id;
 }
 
 /* The row's key starts with the partition key, so that the row moves with its bucket (Y34). The id of the
@@ -254,6 +285,55 @@ uint64_t kept_meaning_of(const struct envelope *envelope, const void *record)
     return XXH3_64bits_withSeed(record, envelope->layout->bytes, hash) | 1;
 }
 
+/* A retry usually has the same bytes, but may also spell its JSON differently. */
+static bool kept_is_same_message(struct entities *e, const struct lockstep_command *command,
+                                 const struct pb_ask_request *request, struct envelope *envelope,
+                                 const struct kept_head *head)
+{
+    struct record_capacity record;
+    if (head->check == kept_check_of(command)) return true;
+
+    return message_read(e, request->message, request->fields, false, envelope, &record) == 0 &&
+           kept_meaning_of(envelope, &record) == head->meaning;
+}
+
+static struct kept_alias kept_alias_of(const struct kept_head *head, struct slice reply)
+{
+    const uint64_t number = head->code == LOCKSTEP_PENDING ? pb_error_of(head->code, reply).pending.number : 0;
+    return (struct kept_alias){head->check, head->code, head->meaning, number};
+}
+
+static const struct row *kept_find_key(const struct entities *e, const struct address *address, struct kept_id id)
+{
+    char key[UINT8_MAX];
+    return id.high != 0 ? system_row_find(e, KEPT_ROW_KEY, kept_key_of(address, id, key)).row : NULL;
+}
+
+/* Read the row under a shared id. That is an alias, or else the key of a client without a name. */
+static struct kept_alias kept_read_alias(const struct row *row)
+{
+    struct kept_alias alias = {0};
+    struct kept_head head;
+    struct runtime_answer answer;
+    if (kept_read(row, KEPT_ROW_KEY, &head, &answer))
+        return kept_alias_of(&head, slice_of_bytes(answer.reply.bytes, answer.reply.count));
+
+    memcpy(&alias, row_record(row), MIN(row->record_bytes, sizeof alias));
+    return alias;
+}
+
+/* The code of an alias. A deferred reply may still become a rejection, so its outcome is unknown until it has come. */
+static int32_t kept_alias_code(const struct entities *e, const struct address *to, const struct kept_alias *alias)
+{
+    struct kept_head head;
+    struct runtime_answer result;
+    char key[UINT8_MAX];
+    if (alias->code != LOCKSTEP_PENDING) return alias->code >= 0 ? alias->code : LOCKSTEP_FAULTED;
+
+    const struct row *row = system_row_find(e, KEPT_ROW_RESULT, replies_result_key(to, alias->reply_number, key)).row;
+    return kept_read(row, KEPT_ROW_RESULT, &head, &result) ? result.code : LOCKSTEP_NO_REPLY;
+}
+
 /* Tell the runner whether a command with an idempotency key is a retry, before the command is applied. For
  * RUNTIME_KEY_REPEATED, *ret is the original answer. RUNTIME_KEY_NOT_KEPT means that the command addresses no
  * entity, so the runner's own table must deduplicate it. */
@@ -263,34 +343,50 @@ int entities_recall_key(void *machine, const struct lockstep_command *command, s
     struct pb_ask_request request;
     struct envelope envelope;
     struct kept_head head;
-    struct record_capacity record;
-    char key[UINT8_MAX];
     envelope_begin(&envelope, LOCKSTEP_MESSAGE, NULL);
 
     if (command->kind != KIND_ASK && command->kind != KIND_ASK_AS_OPERATOR) return RUNTIME_KEY_NOT_KEPT;
     if (!pb_read(slice_of_bytes(command->payload, command->payload_bytes), &request)) return RUNTIME_KEY_NOT_KEPT;
     if (address_read(e, request.address, &envelope.to) != 0) return RUNTIME_KEY_NOT_KEPT;
 
-    if (!kept_load(e, KEPT_ROW_KEY, kept_key_of(&envelope.to, kept_id_of(command), key), &head, ret))
-        return kept_admit_key(e, command, &envelope.to, request.key_date_ms);
+    const struct row *own = kept_find_key(e, &envelope.to, kept_id_of(command));
+    const struct row *row = own != NULL ? own : kept_find_key(e, &envelope.to, kept_shared_id_of(command));
+    if (row == NULL) return kept_admit_key(e, command, &envelope.to, request.key_date_ms);
 
-    /* A retry usually has the same bytes, but may also spell its JSON differently. A different message counts as new
-     * here, and kept_check_key() then rejects it. */
-    bool is_same = head.check == kept_check_of(command) ||
-                   (message_read(e, request.message, request.fields, false, &envelope, &record) == 0 &&
-                    kept_meaning_of(&envelope, &record) == head.meaning);
-    return is_same ? RUNTIME_KEY_REPEATED : RUNTIME_KEY_NEW;
+    /* A different message counts as new here, and kept_check_key() then rejects it. */
+    if (kept_read(own, KEPT_ROW_KEY, &head, ret))
+        return kept_is_same_message(e, command, &request, &envelope, &head) ? RUNTIME_KEY_REPEATED : RUNTIME_KEY_NEW;
+
+    /* The key is another client's. For a client without a name, the own id is the shared id, and leads here too. */
+    const struct kept_alias alias = kept_read_alias(row);
+    head = (struct kept_head){.check = alias.check, .meaning = alias.meaning};
+    if (!kept_is_same_message(e, command, &request, &envelope, &head)) return RUNTIME_KEY_NEW;
+
+    *ret = (struct runtime_answer){.position = command->position, .code = kept_alias_code(e, &envelope.to, &alias)};
+    return RUNTIME_KEY_OF_OTHER_CLIENT;
 }
 
 int32_t kept_check_key(struct entities *e, const struct address *address)
 {
-    char bytes[UINT8_MAX];
-    struct slice key = kept_key_of(address, kept_id_of(e->command), bytes);
-    if (system_row_find(e, KEPT_ROW_KEY, key).row == NULL) return 0;
+    if (kept_find_key(e, address, kept_id_of(e->command)) == NULL &&
+        kept_find_key(e, address, kept_shared_id_of(e->command)) == NULL)
+        return 0;
 
     return REFUSE(
         e, LOCKSTEP_KEY_REUSED,
         "this idempotency key was used for another message; repeat that message, or take a new key for a new message");
+}
+
+/* How long the current key must stay because its date is in the future; 0 = it is not, or too many such keys stay. */
+static uint64_t kept_ahead_ns(const struct entities *e, int32_t code)
+{
+    if (e->key_date_ms == 0 || kept_retention_ns(e) == 0 || kept_has_date(e, e->command, e->key_date_ms)) return 0;
+    if (kept_debt_ns(e, kept_share_of_fast_clocks(e), e->command->time_ns) >= KEPT_AHEAD_NS_MAX) return 0;
+
+    /* The date is no longer known when a deferred reply comes, so this timer must outlast the wait. */
+    if (code == LOCKSTEP_PENDING) return KEPT_AHEAD_NS_MAX;
+
+    return MIN(LOCKSTEP_MILLISECONDS(e->key_date_ms) - e->command->time_ns + KEPT_DATED_NS, KEPT_AHEAD_NS_MAX);
 }
 
 void kept_add_key(struct entities *e, const struct address *address, uint64_t meaning, int32_t code)
@@ -306,17 +402,33 @@ void kept_add_key(struct entities *e, const struct address *address, uint64_t me
     uint64_t kept_ns = has_date ? KEPT_DATED_NS : KEPT_NS_MIN;
     if (is_ordinary) kept_ns = kept_ordinary_ns(e);
 
+    const uint64_t ahead_ns = kept_ahead_ns(e, code);
+    const uint64_t timer_ns = kept_timer_ns(e, MAX(kept_ns, ahead_ns));
+    const bool awaits_result = code == LOCKSTEP_PENDING && ahead_ns == 0;
+
     if (code != 0 && !e->has_error) (void)entities_reply_error(e, (struct pb_error){.code = (uint32_t)code});
+    const struct slice reply = slice_between(e->reply, e->reply_end);
     system_row_store(&e->background, KEPT_ROW_KEY, kept_key_of(address, kept_id_of(command), key), &head, sizeof head,
-                     slice_between(e->reply, e->reply_end),
-                     code == LOCKSTEP_PENDING ? NEVER : kept_timer_ns(e, kept_ns));
-    if (is_charged) kept_charge(e, rows_used_bytes(e->kept_rows) - used_bytes);
+                     reply, awaits_result ? NEVER : timer_ns);
+
+    /* An alias need not wait for a result: when it expires, its date is too old. */
+    const struct kept_id shared = kept_shared_id_of(command);
+    if (shared.high != 0) {
+        const struct kept_alias alias = kept_alias_of(&head, reply);
+        system_row_store(&e->background, KEPT_ROW_KEY, kept_key_of(address, shared, key), &alias, sizeof alias,
+                         slice_of(""), timer_ns);
+    }
+
+    const uint64_t added_bytes = rows_used_bytes(e->kept_rows) - used_bytes;
+    if (is_charged) kept_charge(e, kept_share_of_client(e, command->client), added_bytes);
+    if (ahead_ns > kept_ns) kept_charge(e, kept_share_of_fast_clocks(e), added_bytes);
 }
 
 void kept_start_key_timer(struct entities *e, const struct address *address, struct kept_id id)
 {
     char bytes[UINT8_MAX];
-    if (id.high != 0)
+    const struct row *row = kept_find_key(e, address, id);
+    if (row != NULL && row->due_ns == NEVER)
         system_row_set_timer(&e->background, KEPT_ROW_KEY, kept_key_of(address, id, bytes),
                              kept_timer_ns(e, kept_deferred_ns(e, id)));
 }

@@ -49,8 +49,7 @@ static uint32_t replies_hash(const char *name)
     return (uint32_t)XXH3_64bits(name, strlen(name)) | 1;
 }
 
-/* Build the key under which a settled reply is kept: the entity's address followed by the reply's number. */
-static struct slice replies_result_key(const struct address *address, uint64_t number, char ret[UINT8_MAX])
+struct slice replies_result_key(const struct address *address, uint64_t number, char ret[UINT8_MAX])
 {
     static_assert(ADDRESS_BYTES + sizeof number <= UINT8_MAX, "the key of a row");
     return slice_between(ret, mempcpy(mempcpy(ret, address->text, address->bytes), &number, sizeof number));

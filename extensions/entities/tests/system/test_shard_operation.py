@@ -11,6 +11,7 @@ import re
 import signal
 import socket
 import ssl
+import time
 
 import grpc
 
@@ -222,6 +223,31 @@ class Relay(Case):
             relay = self.relay_of(node)
             end(node)
             wait(lambda: not process.is_alive(relay), "the relay ends")
+
+    def test_a_generated_key_counts_for_all_clients_at_every_shard_also_after_a_move(self):
+        shards, one, two = two_shards(self, SecureShards)
+        owner, other = shards[1].identity, shards[1].authority.client("relay")
+
+        def ask(node, identity, message, random):
+            name, _, fields = message.partition(" ")
+            request = entities_pb2.AskRequest(address="runner/2", message=name, fields=fields)
+            key = [("idempotency-key", f"lockstep-{date_ms}-{random * 32}")]
+            with Client(node.client_endpoint, identity=identity) as client:
+                try:
+                    client.entities.Ask(request, timeout=settings.timeout(60), metadata=key)
+                except grpc.RpcError as error:
+                    return error.code().name
+            return "OK"
+
+        date_ms = time.time_ns() // 1_000_000 + 7_200_000  # a fast clock, so that no slow host makes the key too old
+        self.assertEqual([ask(one, owner, PASS, "a"), ask(one, owner, "absent", "b")], ["OK", "NOT_FOUND"])
+        shards.move("runner/2", 2)
+
+        for node in (one, two):
+            self.assertEqual(ask(node, other, PASS, "a"), "ALREADY_EXISTS")
+            self.assertEqual(ask(node, other, "absent", "b"), "NOT_FOUND")
+            self.assertEqual(ask(node, other, "absent", "a"), "INVALID_ARGUMENT")
+            self.assertEqual(ask(node, owner, PASS, "a"), "OK")
 
     def test_with_tls_the_relay_needs_its_certificate_and_the_permission_shard(self):
         shards, one, two = two_shards(self, SecureShards)

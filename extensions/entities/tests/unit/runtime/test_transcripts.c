@@ -7,10 +7,10 @@
 #include "extensions/entities/tests/unit/runtime/zoo.h"
 #include "tests/support/unit.h"
 
-static const char *const names[] = {"text",        "records",     "turns",    "messages", "timers",
-                                    "supervision", "jobs",        "upgrades", "waiting",  "identity",
-                                    "quota",       "answers",     "outages",  "owners",   "keys",
-                                    "replies",     "idempotency", "rules",    "lists",    "key_retention"};
+static const char *const names[] = {
+    "text",        "records",  "turns", "messages",      "timers",      "supervision", "jobs", "upgrades",
+    "waiting",     "identity", "quota", "answers",       "outages",     "owners",      "keys", "replies",
+    "idempotency", "rules",    "lists", "key_retention", "shared_keys", "fast_clocks"};
 
 TEST_LOOP(transcript_is_true, 0, sizeof names / sizeof names[0])
 {
