@@ -482,6 +482,8 @@ static void summary_print(uint64_t real_us)
         [COUNT_REPEATED_KEYS] = "answers after a repetition with a key",
         [COUNT_STUB_REPEATS] = "copies of stubs recognized",
         [COUNT_STUB_LATE_COPIES] = "rejected as too old",
+        [COUNT_STUB_OTHER_NAMES] = "recognized under another name",
+        [COUNT_STUB_DENIALS] = "calls of stubs not applied",
         [COUNT_TRACED_ANSWERED] = "traced commands answered from the log",
         [COUNT_TRACED_NOT_APPENDED] = "traced commands found not appended",
         [COUNT_STEPS] = "steps of streams",

@@ -159,7 +159,7 @@ struct client {
 };
 
 /* A client that does nothing but keep its session alive. */
-enum { SIM_STUB_COMMANDS = 256 };
+enum { SIM_STUB_COMMANDS = 256, SIM_STUB_NAMES = 3 };
 
 struct stubs {
     struct random random;
@@ -168,10 +168,22 @@ struct stubs {
     uint64_t count;            /* of all commands. The newest are in `commands`, by their number */
     struct stub_command {
         uint64_t began_ns, date_ms;
-        bool is_surely_dated;  /* the date counts for every copy */
-        uint32_t possible;     /* copies that were not rejected */
-        log_position position; /* as a node has answered; 0 = none has */
-        raft_index index;
+        bool is_long;         /* the key's random part is as long as a generated one */
+        bool is_surely_dated; /* the date counts for every copy */
+        bool is_remembered;   /* it has a date, and every copy is at format level 700 or later */
+        bool has_many_names;
+        uint32_t attempts, denied_attempts; /* the latter were covered by a "not applied" */
+        uint32_t possible;                  /* copies that were neither rejected nor denied */
+        struct stub_call {
+            bool is_open, is_waiting, is_resumed, may_be_applied;
+            unsigned name;
+        } call; /* the latest */
+        /* As a node has answered. By name, or only the first if the key counts for all clients. */
+        struct stub_application {
+            log_position position; /* 0 = none is known */
+            raft_index index;
+            unsigned name; /* who got the reply */
+        } applications[SIM_STUB_NAMES];
     } commands[SIM_STUB_COMMANDS];
 };
 
@@ -351,6 +363,8 @@ enum count {
     COUNT_REPEATED_KEYS,
     COUNT_STUB_REPEATS,
     COUNT_STUB_LATE_COPIES,
+    COUNT_STUB_OTHER_NAMES,
+    COUNT_STUB_DENIALS,
     COUNT_TRACED_ANSWERED,
     COUNT_TRACED_NOT_APPENDED,
     COUNT_STEPS,
