@@ -44,6 +44,7 @@ struct method_request {
     uint32_t deadline_ms;        /* 0 = the client's default */
     const char *idempotency_key; /* NULL = none; at most 128 bytes */
     bool key_is_brief;           /* the key may be forgotten after a minute */
+    uint64_t *ret_key_window_ms; /* NULL, or set to the server's window if it rejects the key as too old */
     bool is_local;               /* a query reads the contacted node's state, which may be stale */
     bool leaves_reply;           /* a pending answer is the result */
     /* While a node is working on the request, the deadline is extended up to this limit. 0 = never. */

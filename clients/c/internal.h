@@ -222,6 +222,7 @@ struct operation {
     bool is_routed;                    /* the operation may go to another shard */
     bool awaits_map;                   /* in state SLEEPING: until the next request for the map has ended */
     bool leaves_reply;                 /* a pending answer ends the operation */
+    uint64_t *ret_key_window_ms;       /* as in struct method_request */
     bool key_is_brief;                 /* the cluster may forget the idempotency key after a minute */
     struct operation *next_to_reroute; /* links the temporary list of operations_reroute() */
     uint32_t hops, detours; /* redirects in a row; and how often the operation has awaited the map after a failure */
@@ -551,7 +552,8 @@ struct attempt {
     bool is_foreign;   /* the node is not a member of the shard that the call has named */
     uint64_t position; /* with ESKIPPED; for a watch, the oldest position */
     uint32_t retry_after_ms;
-    struct slice leader; /* the leader's address from the trailer; empty = none */
+    uint64_t key_window_ms; /* with a key that is too old */
+    struct slice leader;    /* the leader's address from the trailer; empty = none */
     char text[LOCKSTEP_TEXT_BYTES_MAX];
 };
 

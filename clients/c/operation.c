@@ -369,6 +369,7 @@ static bool operation_move(struct operation *old, struct lockstep_client *to, st
 
     new->is_routed = true;
     new->key_is_brief = old->key_is_brief;
+    new->ret_key_window_ms = old->ret_key_window_ms;
     new->numbers_itself = old->numbers_itself;
     new->leaves_reply = old->leaves_reply;
     new->may_be_applied = old->may_be_applied && (old->key_bytes > 0 || old->is_pending);
@@ -868,6 +869,8 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
         } else if (slice_equals(pair->name, slice_of("lockstep-cause"))) {
             by_machine = slice_equals(pair->value, slice_of("machine"));
             ret->is_foreign = slice_equals(pair->value, slice_of("cluster"));
+        } else if (slice_equals(pair->name, slice_of("lockstep-key-window-ms"))) {
+            ret->key_window_ms = attempt_trailer_number(pair->value, UINT32_MAX);
         } else if (slice_equals(pair->name, slice_of("lockstep-leader"))) {
             ret->leader = pair->value;
         } else if (slice_equals(pair->name, slice_of("lockstep-retry-after-ms"))) {
@@ -1015,6 +1018,7 @@ void attempt_failed(struct operation *operation, const struct attempt *failed, b
 
     struct retry_plan plan = attempt_plan_retry(operation, failed, from_server);
     operation->retry_after_ms = failed->retry_after_ms;
+    if (operation->ret_key_window_ms != NULL) *operation->ret_key_window_ms = failed->key_window_ms;
     if (from_server && (plan.again || error_is_transient(failed->error)))
         text_format(operation->at->cause, sizeof operation->at->cause, "%s", failed->text);
 
@@ -1401,6 +1405,7 @@ int client_request(struct lockstep_client *client, const struct method_request *
     if (rc != 0) return rc;
 
     operation->key_is_brief = request->key_is_brief;
+    operation->ret_key_window_ms = request->ret_key_window_ms;
     operation->leaves_reply = request->leaves_reply;
     operation->deadline_ns_max = operation->started_ns + request->deadline_ms_max * CLIENT_MS_NS;
     return 0;

@@ -106,6 +106,17 @@ uint64_t call_key_date_ms(const struct call *call, uint32_t kind)
     return kind != KIND_ASK && kind != KIND_ASK_AS_OPERATOR ? call->key_date_ms : 0;
 }
 
+bool call_request_needs_key_date(const struct call *call, uint32_t kind)
+{
+    return call->key_date_ms != 0 && (kind == KIND_ASK || kind == KIND_ASK_AS_OPERATOR);
+}
+
+struct slice call_append_key_date(const struct call *call, char *request, size_t bytes)
+{
+    const struct pb_ask_request date = {.key_date_ms = call->key_date_ms};
+    return slice_between(request, pb_write(request + bytes, &date));
+}
+
 void call_enqueue(struct call *call, struct call_queue *queue)
 {
     if (call->queue != NULL) TAILQ_REMOVE(call->queue, call, queue_link);

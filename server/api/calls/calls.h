@@ -93,6 +93,7 @@ struct call {
     uint32_t work;            /* slot in api->works, of a unary call or a service call */
     struct key_id key;        /* the idempotency key (E11); zero: none */
     struct key_id shared_key; /* its shared id; zero: none */
+    uint64_t key_window_ms;   /* as another shard has named it, with a key that is too old; 0 = it has not */
     uint64_t key_date_ms;     /* 0 = that key has no date */
     bool unary;
     bool has_default_deadline; /* the client set no deadline, so the server may extend the default */
@@ -207,6 +208,12 @@ void call_set_timer(struct call *call, uint64_t timer_ns);
 struct key_id call_key(const struct call *call, uint32_t kind);
 /* The date to put into that id; 0 = none. Entities compare whole ids, so an Ask has the date in its request instead. */
 uint64_t call_key_date_ms(const struct call *call, uint32_t kind);
+
+/* Whether a request of this kind needs the date of the call's key. call_append_key_date() adds it to the `bytes` at
+ * `request`, which need space for ASK_DATE_BYTES_MAX more, and returns the whole request. */
+enum { ASK_DATE_BYTES_MAX = 11 };
+bool call_request_needs_key_date(const struct call *call, uint32_t kind);
+struct slice call_append_key_date(const struct call *call, char *request, size_t bytes);
 
 /* Move the call to the end of this queue; NULL: into no queue. */
 void call_enqueue(struct call *call, struct call_queue *queue);
@@ -390,6 +397,8 @@ void call_fail_quota(struct call *call, enum quota_kind kind);
  * with an idempotency key must end in this way, because another copy of its command may still be applied. */
 void call_fail_provisionally(struct call *call, const struct reply *reply);
 
+/* keys.c: end the call because the date of its key is too old. The cluster has all keys of the last window_ms. */
+void call_fail_for_key_date(struct call *call, uint64_t window_ms);
 /* keys.c: end the call with an error of sessions_judge_key() that has SESSIONS_CODE_KEY, other than EINVAL. */
 void call_fail_for_key(struct call *call, const struct reply *reply);
 

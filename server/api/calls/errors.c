@@ -279,6 +279,11 @@ bool forward_met_outage(const struct lockstep_result *result)
 void call_fail_forwarded(struct call *call, const struct lockstep_result *result)
 {
     const int error = result->error;
+    if (error == LOCKSTEP_EWINDOW && call->key_window_ms != 0) {
+        call_fail_for_key_date(call, call->key_window_ms);
+        return;
+    }
+
     const bool is_final =
         forward_error_is_final(error, !call->unary) || (error == LOCKSTEP_EWINDOW && call->key_date_ms != 0);
 

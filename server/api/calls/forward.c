@@ -52,6 +52,7 @@ struct forward {
     forward_callback *callback;
     uint64_t *outage_ns;     /* receives the time if the shard does not answer; may be NULL */
     struct forward **holder; /* the call's pointer to this struct, cleared on completion */
+    uint64_t key_window_ms;  /* the C client sets this */
 };
 
 /* --- forwarders --- */
@@ -240,6 +241,7 @@ static void forward_ended(void *context, const struct lockstep_result *result)
 
     if (forward.call == NULL) return;
     *forward.holder = NULL;
+    forward.call->key_window_ms = forward.key_window_ms;
     forward.callback(forward.call, result);
 }
 
@@ -249,14 +251,18 @@ int forward_begin(struct call *call, struct forwarder *forwarder, struct lockste
 {
     /* Over-allocate, to charge the C client's copies of the request to the node's pool. */
     struct forward *forward = pool_take(&forwarder->budget, sizeof *forward + 2 * request->bytes.size);
-    int rc = forward != NULL ? client_request(client, request, forward_ended, forward) : LOCKSTEP_EFULL;
+    if (forward == NULL) return LOCKSTEP_EFULL;
+
+    struct method_request sent = *request;
+    sent.ret_key_window_ms = &forward->key_window_ms;
+    int rc = client_request(client, &sent, forward_ended, forward);
     if (rc != 0) {
         pool_give(&forwarder->budget, forward);
         return rc;
     }
 
     call->connection->api->counters.forwarded++;
-    *forward = (struct forward){call, forwarder, callback, ret_outage_ns, ret};
+    *forward = (struct forward){call, forwarder, callback, ret_outage_ns, ret, 0};
     *ret = forward;
     return 0;
 }

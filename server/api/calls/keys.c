@@ -20,23 +20,26 @@ const char *key_error_text(const struct api *api, int error, char scratch[API_ER
     return scratch;
 }
 
+/* A call that is younger than the window cannot have been applied, so its client may take a new key (E12). */
+void call_fail_for_key_date(struct call *call, uint64_t window_ms)
+{
+    char scratch[API_ERROR_TEXT_BYTES_MAX], window[24];
+    snprintf(window, sizeof window, "%" PRIu64, window_ms);
+
+    const struct grpc_pair pair = {slice_of("lockstep-key-window-ms"), slice_of(window)};
+    call_finish_with(call, GRPC_OUT_OF_RANGE, key_error_text(call_api(call), LOCKSTEP_EWINDOW, scratch), &pair, 1);
+}
+
 void call_fail_for_key(struct call *call, const struct reply *reply)
 {
-    char scratch[API_ERROR_TEXT_BYTES_MAX];
-    const char *text = key_error_text(call_api(call), reply->error, scratch);
-
     /* Each attempt goes through the log, so ask for a long pause. */
     if (reply->error == LOCKSTEP_EFULL) {
-        call_fail_full(call, text);
+        char scratch[API_ERROR_TEXT_BYTES_MAX];
+        call_fail_full(call, key_error_text(call_api(call), reply->error, scratch));
         return;
     }
 
-    /* A call that is younger than the window cannot have been applied, so its client may take a new key (E12). */
     uint64_t window_ns = 0;
-    char window[24];
     if (reply->body_bytes == sizeof window_ns) memcpy(&window_ns, reply->body, sizeof window_ns);
-    snprintf(window, sizeof window, "%" PRIu64, window_ns / API_MS);
-
-    const struct grpc_pair pair = {slice_of("lockstep-key-window-ms"), slice_of(window)};
-    call_finish_with(call, GRPC_OUT_OF_RANGE, text, &pair, 1);
+    call_fail_for_key_date(call, window_ns / API_MS);
 }

@@ -3,13 +3,50 @@
  * A command is copied from the receive buffer straight into the open log entry, and a reply from the state machine's
  * queue straight into the send buffer. Each `message` function makes one attempt; retry.c repeats it (SV4). */
 #include <stdio.h>
+#include <string.h>
 
 #include "server/api/grpc/handlers.h"
+
+/* Pass a checked request to the node. message: the request as it has arrived, for a later attempt. */
+static void propose_submit(struct call *call, struct pb_propose_request request, struct slice message)
+{
+    struct api *api = call->connection->api;
+
+    /* The cluster cannot deduplicate a command without a session or key. Before a retry, the node must therefore
+     * trace whether the first attempt was applied (M13). */
+    const bool is_anonymous = call->key.seq == 0 && request.session == 0 && request.seq == 0;
+
+    /* An idempotency key is stored in the session and seq fields. */
+    struct node_command command = {.session =
+                                       call->key.seq != 0 ? call_key(call, request.kind).session : request.session,
+                                   .seq = call->key.seq != 0 ? call->key.seq : request.seq,
+                                   .key_date_ms = call_key_date_ms(call, request.kind),
+                                   .shared_key = call->shared_key,
+                                   .kind = (uint16_t)request.kind,
+                                   .client = quota_name(call->connection->quota),
+                                   .is_traced = call->may_retry && is_anonymous,
+                                   .timeout_ns = call->may_forward ? call_left_ns(call, 0) : 0,
+                                   .payload = (const uint8_t *)request.command.data,
+                                   .payload_bytes = (uint32_t)request.command.size};
+
+    int rc = turn_is_needed(request.kind) ? turn_ask(call, false) : 0;
+    if (rc == 0) rc = rehearsal_ask(call, &command, false);
+    if (rc == TURN_LATER && retry_keep_request(call, (const uint8_t *)message.data, message.size)) return;
+    if (rc != 0) {
+        call->method->applied(call, &(struct reply){.error = rc == TURN_LATER ? LOCKSTEP_EFULL : rc});
+        return;
+    }
+
+    uint32_t work = work_admit(call, WORK_COMMAND, request.command.size);
+    if (work == WORK_NONE) return;
+
+    rc = node_propose(api->node, &command, call->may_forward, work);
+    if (!work_await(call, work, rc)) call->method->applied(call, &(struct reply){.error = rc});
+}
 
 /* Make one attempt to propose the command. Both the outcome and an immediate error go to propose_answered(). */
 static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct api *api = call->connection->api;
     struct pb_propose_request request;
     if (!pb_read(slice_of_bytes(bytes, n), &request)) {
         call_fail(call, LOCKSTEP_EINVAL, "the request");
@@ -29,36 +66,24 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
     call->retry.is_of_session = request.session != 0;
     if (!retry_begin(call, bytes, n)) return;
 
-    /* The cluster cannot deduplicate a command without a session or key. Before a retry, the node must therefore
-     * trace whether the first attempt was applied (M13). */
-    const bool is_anonymous = call->key.seq == 0 && request.session == 0 && request.seq == 0;
-
-    /* An idempotency key is stored in the session and seq fields. */
-    struct node_command command = {.session =
-                                       call->key.seq != 0 ? call_key(call, request.kind).session : request.session,
-                                   .seq = call->key.seq != 0 ? call->key.seq : request.seq,
-                                   .key_date_ms = call_key_date_ms(call, request.kind),
-                                   .shared_key = call->shared_key,
-                                   .kind = (uint16_t)request.kind,
-                                   .client = quota_name(call->connection->quota),
-                                   .is_traced = call->may_retry && is_anonymous,
-                                   .timeout_ns = call->may_forward ? call_left_ns(call, 0) : 0,
-                                   .payload = (const uint8_t *)request.command.data,
-                                   .payload_bytes = (uint32_t)request.command.size};
-
-    rc = turn_is_needed(request.kind) ? turn_ask(call, false) : 0;
-    if (rc == 0) rc = rehearsal_ask(call, &command, false);
-    if (rc == TURN_LATER && retry_keep_request(call, bytes, n)) return;
-    if (rc != 0) {
-        call->method->applied(call, &(struct reply){.error = rc == TURN_LATER ? LOCKSTEP_EFULL : rc});
+    if (!call_request_needs_key_date(call, request.kind)) {
+        propose_submit(call, request, slice_of_bytes(bytes, n));
         return;
     }
 
-    uint32_t work = work_admit(call, WORK_COMMAND, request.command.size);
-    if (work == WORK_NONE) return;
+    /* The C client, and so every shard that forwards, sends an Ask in this way. Without its date, a late copy would
+     * count as new (E12). */
+    struct pool_budget *budget = &call->connection->budget;
+    char *dated = pool_take(budget, request.command.size + ASK_DATE_BYTES_MAX);
+    if (dated == NULL) {
+        call->method->applied(call, &(struct reply){.error = LOCKSTEP_EFULL});
+        return;
+    }
 
-    rc = node_propose(api->node, &command, call->may_forward, work);
-    if (!work_await(call, work, rc)) call->method->applied(call, &(struct reply){.error = rc});
+    if (request.command.size > 0) memcpy(dated, request.command.data, request.command.size);
+    request.command = call_append_key_date(call, dated, request.command.size);
+    propose_submit(call, request, slice_of_bytes(bytes, n));
+    pool_give(budget, dated);
 }
 
 /* End the call according to `rc`, the result of call_put(). Without the retry trailer, clients would read

@@ -34,9 +34,8 @@ enum {
     WAIT_FAILING_MS = 5000, /* how long a waiting call tolerates errors; longer than an election */
     WAIT_STALENESS_MS = 2000,
     FORWARD_DEADLINE_MS = 10000,
-    TAKE_CHECK_MS = 1000,    /* interval between rounds over the shards, and timeout for checking one shard */
-    ASK_DATE_BYTES_MAX = 11, /* the field key_date_ms of an AskRequest */
-    TAKE_ANSWER_MS = 1000,   /* an unsuccessful Take returns at most this long before the deadline */
+    TAKE_CHECK_MS = 1000,  /* interval between rounds over the shards, and timeout for checking one shard */
+    TAKE_ANSWER_MS = 1000, /* an unsuccessful Take returns at most this long before the deadline */
 };
 
 struct method_call {
@@ -504,12 +503,10 @@ static int method_call_forward(struct call *call, struct method_request request)
 static struct slice method_call_payload(const struct call *call, struct method_request request)
 {
     const struct method_call *m = call->method_call;
-    if (call->key_date_ms == 0 || (request.kind != KIND_ASK && request.kind != KIND_ASK_AS_OPERATOR))
-        return request.bytes;
+    if (!call_request_needs_key_date(call, request.kind)) return request.bytes;
 
     lk_assert(request.bytes.data == m->memory);
-    const struct pb_ask_request date = {.key_date_ms = call->key_date_ms};
-    return slice_between(m->memory, pb_write(m->memory + request.bytes.size, &date));
+    return call_append_key_date(call, m->memory, request.bytes.size);
 }
 
 /* Submit the request to this node. Returns like method_call_forward(). */

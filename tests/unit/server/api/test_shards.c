@@ -231,6 +231,21 @@ TEST(owner_gets_a_call_with_the_name_and_the_key_of_its_client) /* SV18, F12 */
     ck_assert(strcmp(call->code, "7") == 0 && strcmp(call->repeated, "yes") == 0);
 }
 
+TEST(owner_gets_the_date_of_a_key_and_the_client_gets_the_owners_window) /* E12 */
+{
+    const uint64_t window_ns = LOCKSTEP_MINUTES(1);
+    const struct client_call *call = start(ASK_PATH, PLACE, 0, METADATA("idempotency-key", "lockstep-1700000000000-a"));
+    const struct fake_asked *asked = await_request(owner, KIND_ASK);
+    struct pb_ask_request ask;
+    ck_assert(pb_read(slice_of_bytes(asked->bytes, asked->command.payload_bytes), &ask));
+    ck_assert_uint_eq(ask.key_date_ms, UINT64_C(1700000000000));
+
+    fake_reply(&owner->node, sessions_key_rejection(KEY_TOO_OLD, &window_ns));
+    expect_failure(call, GRPC_OUT_OF_RANGE, "", "too old");
+    ck_assert_str_eq(call->key_window, "60000");
+    ck_assert_str_eq(call->time, "1800000000000");
+}
+
 TEST(call_without_a_key_is_repeated_in_a_session_and_its_answer_is_not_marked) /* SV18 */
 {
     const struct client_call *call = start(ASK_PATH, PLACE, 0, NULL);
