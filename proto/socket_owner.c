@@ -11,6 +11,9 @@
 #include <string.h>
 #include <unistd.h>
 
+/* These must follow the C library's headers, which define the same types. */
+#include <linux/netfilter_ipv4.h>
+
 #include "lockstep/errors.h"
 
 enum { LOOPBACK_INTERFACE = 1 }; /* in every network namespace */
@@ -72,15 +75,12 @@ int socket_owner_of_listener(const struct sockaddr *address, uid_t *ret)
     return rc;
 }
 
-int socket_owner_of_peer(int fd, uid_t *ret)
+/* The owner of the open socket at `source` that is connected to `destination`. */
+static int socket_owner_of_connection(const struct sockaddr_storage *source, const struct sockaddr_storage *destination,
+                                      uid_t *ret)
 {
-    struct sockaddr_storage ours = {0};
-    struct sockaddr_storage theirs = {0};
-    if (getsockname(fd, (struct sockaddr *)&ours, &(socklen_t){sizeof ours}) != 0) return LOCKSTEP_EIO;
-    if (getpeername(fd, (struct sockaddr *)&theirs, &(socklen_t){sizeof theirs}) != 0) return LOCKSTEP_ENOTFOUND;
-
     struct inet_diag_msg found;
-    const int rc = socket_describe((struct sockaddr *)&theirs, (struct sockaddr *)&ours, &found);
+    const int rc = socket_describe((const struct sockaddr *)source, (const struct sockaddr *)destination, &found);
     if (rc != 0) return rc;
 
     /* A closed socket has no inode, and the kernel may report it as root's. */
@@ -91,4 +91,22 @@ int socket_owner_of_peer(int fd, uid_t *ret)
 
     *ret = found.idiag_uid;
     return 0;
+}
+
+int socket_owner_of_peer(int fd, uid_t *ret)
+{
+    struct sockaddr_storage ours = {0};
+    struct sockaddr_storage theirs = {0};
+    if (getsockname(fd, (struct sockaddr *)&ours, &(socklen_t){sizeof ours}) != 0) return LOCKSTEP_EIO;
+    if (getpeername(fd, (struct sockaddr *)&theirs, &(socklen_t){sizeof theirs}) != 0) return LOCKSTEP_ENOTFOUND;
+
+    const int rc = socket_owner_of_connection(&theirs, &ours, ret);
+    if (rc != LOCKSTEP_ENOTFOUND) return rc;
+
+    /* If the firewall has redirected the connection, the other end is connected to the address that it has dialled.
+     * The option has the same number for IPv6. */
+    struct sockaddr_storage dialled = {0};
+    const int level = ours.ss_family == AF_INET ? IPPROTO_IP : IPPROTO_IPV6;
+    if (getsockopt(fd, level, SO_ORIGINAL_DST, &dialled, &(socklen_t){sizeof dialled}) != 0) return LOCKSTEP_ENOTFOUND;
+    return socket_owner_of_connection(&theirs, &dialled, ret);
 }

@@ -15,7 +15,7 @@
 int socket_owner_of_listener(const struct sockaddr *address, uid_t *ret);
 
 /* The owner of the other end of a connected socket. Errors are as above. An end that is closed, or is not accepted
- * yet, has no owner. */
+ * yet, has no owner. An accepted connection may have come through a port that the firewall redirects. */
 int socket_owner_of_peer(int fd, uid_t *ret);
 
 #endif

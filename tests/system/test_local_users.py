@@ -45,6 +45,18 @@ class LocalUsers(Case):
         self.assertEqual(self.run_as(54321, node, "query", "get", "password"), (0, "swordfish\n"))
         until(lambda: "user 54322" in node.tail(), settings.timeout(30), node.tail)
 
+    def test_a_user_is_recognized_through_a_port_that_the_firewall_redirects(self):  # TL5
+        self.share_program()
+        node = self.cluster(nodes=1).start().leader()
+        port = node.client_endpoint.rpartition(":")[2]
+        rule = f"OUTPUT -p tcp --dport 80 -j REDIRECT --to-ports {port}"
+        privileges.run("iptables", "-w", "-t", "nat", "-A", *rule.split(), network=True)
+
+        words = ("propose", "put a b", "--to", "127.0.0.1:80")
+        code, text = self.run_as(0, node, *words)
+        self.assertEqual(code, 0, text)
+        self.assertIn('add "54322" to allow_users', self.run_as(54322, node, *words)[1])
+
     def test_a_node_that_cannot_tell_its_own_user_from_others_does_not_start(self):  # TL5
         privileges.require_namespaces()
         overflow = int(pathlib.Path("/proc/sys/kernel/overflowuid").read_text())
@@ -58,4 +70,6 @@ class LocalUsers(Case):
 
 
 if __name__ == "__main__":
+    if os.geteuid() == 0:  # only root runs the test that changes the firewall
+        privileges.enter(network=True)
     main()
