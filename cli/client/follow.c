@@ -17,6 +17,7 @@
 
 #include "base/text.h"
 #include "cli/common/output.h"
+#include "clients/c/call.h"
 
 #define FOLLOW_QUIET_NS UINT64_C(1500000000) /* a watch says why it waits after so long without a response */
 
@@ -173,6 +174,7 @@ static void follow_progressed(void *context, const struct lockstep_bookmark *nex
     struct follow *follow = context;
     follow->next = *next;
     follow->heard_ns = cli_now_ns();
+    follow->is_running = true;
     follow->said[0] = 0;
 }
 
@@ -180,6 +182,8 @@ static void follow_progressed(void *context, const struct lockstep_bookmark *nex
 static void follow_failed(void *context, const struct lockstep_result *result)
 {
     struct follow *follow = context;
+    if (result->error == LOCKSTEP_EGONE) follow->is_running = true;
+
     snprintf(follow->failure_text, sizeof follow->failure_text, "%s", result->text);
     follow->failure = (struct lockstep_result){.error = result->error,
                                                .fate = LOCKSTEP_NOT_APPENDED,
@@ -192,7 +196,7 @@ static void follow_failed(void *context, const struct lockstep_result *result)
 static bool follow_watch_is_over(const struct follow *follow)
 {
     return !follow_should_continue(follow) || follow->failure.error != 0 ||
-           (follow->heard_ns != 0 && cli_now_ns() >= follow->end_ns);
+           (follow->is_running && cli_now_ns() >= follow->end_ns);
 }
 
 void follow_watch(struct follow *follow, struct lockstep_client *client, struct lockstep_watch_options options)
@@ -215,6 +219,8 @@ void follow_watch(struct follow *follow, struct lockstep_client *client, struct 
     follow_take_signals(follow);
 
     int rc = lockstep_watch_open(client, &options, &watch);
+    if (rc == 0 && follow->is_running) watch_wait_through_outages(watch);
+
     while (rc == 0 && !follow_watch_is_over(follow)) {
         bool is_quiet = cli_now_ns() - (follow->heard_ns != 0 ? follow->heard_ns : begun_ns) > FOLLOW_QUIET_NS;
         const char *trouble = is_quiet && follow->said[0] == 0 ? lockstep_client_trouble(client) : "";

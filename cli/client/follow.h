@@ -23,6 +23,7 @@ struct follow {
     void (*begun)(struct follow *follow);  /* NULL, or called once, when no later event can be missed */
     void (*polled)(struct follow *follow); /* NULL, or called after the events that have arrived together */
     uint64_t heard_ns;                     /* of the last response; 0 = none has come */
+    bool is_running;                       /* a member has answered this watch or an earlier one */
     struct lockstep_bookmark next;         /* where a watch would resume */
     struct lockstep_result failure;
     char failure_text[1024];
@@ -44,7 +45,7 @@ int follow_timeout(const struct follow *follow);
 
 /* Run a watch from follow->start, until the end or a failure. Of the options, only the prefix, `commands` and
  * `event` are used. The context of `event` is `follow`; that function may still be called when follow_should_continue()
- * is false. */
+ * is false. Once a member has answered, this call and all later ones wait through outages. */
 void follow_watch(struct follow *follow, struct lockstep_client *client, struct lockstep_watch_options options);
 /* The exit code after follow_watch(). A failure is printed. */
 int follow_watch_exit(const struct follow *follow);

@@ -15,6 +15,8 @@
 #include "cli/client/follow.h"
 #include "lockstep/machine.h"
 
+enum { WATCHING_RETRY_MS = 200 };
+
 enum { EXACT = FOLLOW_FLAGS, UNTIL, BACKUP };
 static const struct cli_flag flags[] = {
     [FOLLOW_FROM] = {"from", "POSITION",
@@ -130,6 +132,18 @@ static struct lockstep_watch_options watching_options(const struct watching *w)
 
 /* --- until --- */
 
+/* Whether to repeat a failed request, after a pause. A watch that is running waits through outages. */
+static bool watching_awaits_cluster(struct watching *w, const struct lockstep_result *result)
+{
+    struct follow *follow = &w->follow;
+    const bool is_outage = cli_exit_of(result) == EXIT_NOT_READY || result->error == LOCKSTEP_EUNREACHABLE ||
+                           result->error == LOCKSTEP_ETIMEDOUT || result->error == LOCKSTEP_EUNKNOWN;
+    if (!follow->is_running || !is_outage) return false;
+
+    follow_wait(follow, result->text, -1, WATCHING_RETRY_MS);
+    return follow_should_continue(follow) && cli_now_ns() < follow->end_ns;
+}
+
 /* Run a built-in query, and return an exit code. The response is valid until the next call on the client. */
 static int watching_query(struct watching *w, enum pb_kind kind, const void *request, void *ret)
 {
@@ -139,7 +153,9 @@ static int watching_query(struct watching *w, enum pb_kind kind, const void *req
     const struct method_request call = {.kind = kind,
                                         .bytes = slice_between(bytes, pb_write_as(method->request, bytes, request))};
 
-    if (client_request_wait(w->client, &call, &result) != 0) return cli_fail_result(w->follow.cli, "watch", &result);
+    while (client_request_wait(w->client, &call, &result) != 0)
+        if (!watching_awaits_cluster(w, &result)) return cli_fail_result(w->follow.cli, "watch", &result);
+
     w->follow.start.cluster_id = result.cluster_id;
     if (result.code == 0 && pb_read_as(method->response, result_reply(&result), ret)) return EXIT_OK;
     return cli_fail(w->follow.cli, EXIT_REFUSED, "--until",
@@ -210,7 +226,8 @@ static int watching_read_and_follow(struct watching *w)
 {
     struct lockstep_result result;
     uint32_t first_shard = 0;
-    if (lockstep_client_shards_wait(w->client, &result) != 0) return cli_fail_result(w->follow.cli, "watch", &result);
+    while (lockstep_client_shards_wait(w->client, &result) != 0)
+        if (!watching_awaits_cluster(w, &result)) return cli_fail_result(w->follow.cli, "watch", &result);
 
     (void)lockstep_client_shard(w->client, 0, &first_shard);
     w->follow.begun = first_shard != 0 ? watching_on_begun : NULL;

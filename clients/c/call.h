@@ -66,6 +66,9 @@ void client_work_for(struct lockstep_client *client, const char *name);
 /* Apply the deadline of a single-shard watch to every response instead of only the first. */
 void watch_end_in_silence(struct lockstep_watch *watch);
 
+/* Lift the deadline for the first response from a new watch, because it continues one that was running. */
+void watch_wait_through_outages(struct lockstep_watch *watch);
+
 /* Restart the deadlines of a stream's messages with each answer, so that a backlog may take longer than one deadline. */
 void stream_renew_deadlines_on_progress(struct lockstep_stream *stream);
 

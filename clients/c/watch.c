@@ -93,6 +93,11 @@ void watch_end_in_silence(struct lockstep_watch *watch)
     watch->ends_in_silence = true;
 }
 
+void watch_wait_through_outages(struct lockstep_watch *watch)
+{
+    watch->give_up_ns = UINT64_MAX;
+}
+
 void lockstep_watch_close(struct lockstep_watch *watch)
 {
     if (watch == NULL) return;
@@ -303,7 +308,8 @@ static int watch_add_branch(struct lockstep_watch *trunk, uint32_t number)
 
     /* The deadline only applies to starting a watch. A running watch waits through outages, and watch_pause()
      * decides when to give up on a removed shard. */
-    if (trunk->has_begun || shard->status == SHARD_STATUS_REMOVED) branch->give_up_ns = UINT64_MAX;
+    const bool is_running = trunk->has_begun || trunk->give_up_ns == UINT64_MAX;
+    if (is_running || shard->status == SHARD_STATUS_REMOVED) branch->give_up_ns = UINT64_MAX;
     branch->trunk = trunk;
     branch->sibling = trunk->branches;
     trunk->branches = branch;

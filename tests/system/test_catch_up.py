@@ -7,6 +7,7 @@ LOCKSTEP_MISSED_COMMANDS sets how many commands the stopped watcher misses. The 
 import json
 import os
 import signal
+import subprocess
 
 from harness import process, settings
 from harness.case import full_length_only, main
@@ -14,6 +15,7 @@ from test_replay import ReplayCase
 
 SOURCE = settings.SOURCE / "tests" / "system" / "trades.c"
 MISSED_COMMANDS = int(os.environ.get("LOCKSTEP_MISSED_COMMANDS", 1_000_000 if settings.FULL else 5000))
+OUTAGE_SECONDS = 12
 SWEEP = 50_000  # events; more than the history of these tests and a topic's copies hold
 
 
@@ -129,6 +131,27 @@ class CatchUp(ReplayCase):
         with self.output.open() as lines:
             wrong = [line for number, line in enumerate(lines, 1) if int(line.split()[2]) != number]
         self.assertEqual(wrong[:3], [])
+
+    def test_a_watcher_that_is_catching_up_waits_through_an_outage(self):
+        self.begin()
+        self.trade(1)
+        early = self.backup_files()
+        self.trade(SWEEP)
+        late = self.backup_files()
+        self.publish(early)
+        self.start_watcher("--from", 1)
+        self.await_trade(1)
+
+        # The outage is longer than the time for which a new watch tries to reach a member.
+        self.node.kill()
+        with self.assertRaises(subprocess.TimeoutExpired, msg=self.notes.read_text()):
+            self.watcher.wait(OUTAGE_SECONDS)
+
+        self.publish(late)
+        self.nodes.start().ready()
+        self.trade(1)
+        self.publish()
+        self.await_trade(self.trades)
 
     def test_a_replay_prints_what_the_live_watch_has_printed_from_any_event_on(self):
         self.begin()
