@@ -331,7 +331,8 @@ const struct command command_call = {
                "  lockstep call Deposit - <deposits.jsonl\n"
                "Each is sent after the answer to the previous one. Sending continues after a request that the state "
                "machine rejects, and stops after any other error.\n"
-               "Exit status: 5 if a call is rejected or skipped; 6 if its outcome is unknown.\n",
+               "Exit status: 5 if a call is rejected or skipped; 6 if its outcome is unknown. With the key from such "
+               "an error, the status stays 6 until the state machine has answered.\n",
     .talks = true,
     .flags = call_flags,
     .run = caller_run,

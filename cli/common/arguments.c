@@ -41,6 +41,23 @@ static int error_print(const struct cli *cli, int code, const char *error, const
     return code;
 }
 
+/* Like error_print(), for a failure that has left the state unchanged. That says nothing about earlier calls with the
+ * user's idempotency key, also if this command has failed before it could send the key. */
+static int error_print_unapplied(const struct cli *cli, int code, const char *error, const char *what,
+                                 const char *advice, const char *why)
+{
+    if (cli->key == NULL || code == EXIT_USAGE) return error_print(cli, code, error, what, advice, why);
+
+    const bool is_dated = client_key_is_dated(slice_of(cli->key));
+    char with_key[2048];
+    text_format(with_key, sizeof with_key, "%s%s%s", advice, advice[0] != 0 ? TEXT_ADVICE_BREAK : "",
+                is_dated ? "an earlier call may have been applied: retry only with the same --idempotency-key"
+                         : "only this call was not applied: keep the --idempotency-key for a retry");
+
+    if (is_dated) return error_print(cli, EXIT_UNKNOWN, cli_error_name(LOCKSTEP_EUNKNOWN), what, with_key, why);
+    return error_print(cli, code, error, what, with_key, why);
+}
+
 int cli_fail(const struct cli *cli, int code, const char *what, const char *advice, const char *why, ...)
 {
     char text[4096];
@@ -48,7 +65,10 @@ int cli_fail(const struct cli *cli, int code, const char *what, const char *advi
     va_start(arguments, why);
     text_vformat(text, sizeof text, why, arguments);
     va_end(arguments);
-    return error_print(cli, code, explain_exit_name(code), what, advice, text);
+
+    /* EXIT_FAILED promises nothing about the command. */
+    if (code == EXIT_FAILED) return error_print(cli, code, explain_exit_name(code), what, advice, text);
+    return error_print_unapplied(cli, code, explain_exit_name(code), what, advice != NULL ? advice : "", text);
 }
 
 const char *cli_error_name(int error)
@@ -107,13 +127,17 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
     if (result->error == LOCKSTEP_EUNREACHABLE)
         advice = cli->command->reads_from ? "is it running? --from or LOCKSTEP_ENDPOINTS must give its client address"
                                           : "is it running? --to or LOCKSTEP_ENDPOINTS must give its client address";
-    if (code == EXIT_NOT_READY) advice = "nothing was changed; run 'lockstep status' to find the cause";
+    if (code == EXIT_NOT_READY)
+        advice = cli->key != NULL ? "run 'lockstep status' to find the cause"
+                                  : "nothing was changed; run 'lockstep status' to find the cause";
     if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED ||
         result->error == LOCKSTEP_EMACHINE)
         advice = "fix the state machine before you retry; see the node's log for details";
     if (result->error == LOCKSTEP_EGONE && strcmp(what, "watch") != 0) /* for events, the node gives the advice */
         advice = "read the state again and resume from there; a watched cluster keeps half of limits.ring";
-    if (code == EXIT_UNKNOWN) advice = "it may have been applied: check before you send it again";
+    if (code == EXIT_UNKNOWN)
+        advice = cli->key != NULL ? "it may have been applied: retry only with the same --idempotency-key"
+                                  : "it may have been applied: check before you send it again";
 
     /* The command was applied, and only its reply is pending. The result holds the query for that reply, so offer it
      * as a shell command. */
@@ -126,19 +150,21 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
         advice = query;
     }
 
+    if (result->fate == LOCKSTEP_NOT_APPENDED)
+        return error_print_unapplied(cli, code, cli_error_name(result->error), what, advice, result->text);
     return error_print(cli, code, cli_error_name(result->error), what, advice, result->text);
 }
 
 /* --- values of flags --- */
 
-int cli_key(const struct cli *cli, int flag, const char **ret)
+int cli_key(struct cli *cli, int flag, const char **ret)
 {
     const char *key = cli->values[flag];
     if (key != NULL && !client_key_is_valid(key))
         return cli_fail(cli, EXIT_USAGE, "--idempotency-key", "use 1 to 128 printable ASCII characters without spaces",
                         "'%.60s' is not a valid idempotency key", key);
 
-    *ret = key;
+    *ret = cli->key = key;
     return EXIT_OK;
 }
 

@@ -48,6 +48,7 @@ struct cli {
     const char *to;                    /* NULL = not given */
     uint32_t shard;                    /* --shard, whose endpoints are in `to` when the command runs; 0 = not given */
     uint32_t timeout_ms;               /* 0 = not given */
+    const char *key;                   /* --idempotency-key, once cli_key() has read it; NULL = not given */
     bool no_session;                   /* the client opens no session and never repeats a command */
     const char *values[CLI_FLAGS_MAX]; /* in the order of command->flags; "" = a flag without a value was given */
     const char *const *words;          /* the arguments that are not flags */
@@ -194,8 +195,8 @@ const char *cli_flag_name(const struct cli *cli, int flag);
 /* Read the value of a flag as a number, size or duration. *ret stays unchanged if the flag was not given.
  * Returns EXIT_OK, or EXIT_USAGE after printing the error. */
 int cli_number(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret);
-int cli_id(const struct cli *cli, int flag, uint64_t *ret);     /* 16 hexadecimal digits */
-int cli_key(const struct cli *cli, int flag, const char **ret); /* an idempotency key */
+int cli_id(const struct cli *cli, int flag, uint64_t *ret); /* 16 hexadecimal digits */
+int cli_key(struct cli *cli, int flag, const char **ret);   /* an idempotency key */
 #define CLI_KEY_HELP "deduplicate retries: a command with the same key is applied once and returns the original reply"
 int cli_bytes(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret);
 int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_ns, uint64_t *ret_ns);

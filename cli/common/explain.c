@@ -186,7 +186,7 @@ static const struct exit_text {
                     "Correct the value named in the error message. See 'lockstep help COMMAND' for usage."},
     [EXIT_NOT_READY] = {"not-ready", "no leader, or no capacity for the request",
                         "A node responded, but it has no leader, is starting up or shutting down, or is at capacity. "
-                        "Nothing was changed.",
+                        "This call has changed nothing.",
                         "Try again. If the error persists, run 'lockstep status' to find the cause."},
     [EXIT_UNREACHABLE] = {"unreachable", "no endpoint could be reached",
                           "No endpoint accepted a connection, or every TLS handshake failed.", CHECK_THE_ENDPOINTS},
@@ -196,7 +196,8 @@ static const struct exit_text {
          "Fix the cause named in the error message before you try again."},
     [EXIT_UNKNOWN] =
         {"unknown", "the outcome is unknown",
-         "The request was sent, but no response arrived. It may have been applied, or may be applied later.",
+         "No response arrived for the request, or for an earlier one with the same dated idempotency key. It may have "
+         "been applied, or may be applied later.",
          CHECK_THE_STATE},
     [EXIT_DIVERGED] = {"diverged", "corrupt data, or diverged replicas",
                        "A checksum does not match, or two replicas have different hashes at the same log entry.",

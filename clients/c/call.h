@@ -108,4 +108,7 @@ void client_endpoint_select_after(struct lockstep_client *client, uint32_t numbe
 /* Whether a proposal may have this idempotency key. */
 bool client_key_is_valid(const char *key);
 
+/* Whether the key has the form of those that the clients generate. */
+bool client_key_is_dated(struct slice key);
+
 #endif

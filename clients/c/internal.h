@@ -9,6 +9,7 @@
  * session.c    sessions, and the numbers of commands
  * operation.c  a request with one answer: attempts, retries, deadlines, results
  * service.c    calls to the methods of the state machine's own service
+ * keys.c       the idempotency keys that an application passes
  * heap.c       the operations by their due times
  * shards.c     the map of shards, and a client for each
  * stream.c     many commands in a message, on a long call; stream_shards.c: the same across shards
@@ -216,6 +217,7 @@ struct operation {
         enum lockstep_durability durability;
     } first;
     uint32_t key_bytes; /* 0 = the proposal has no idempotency key */
+    bool key_is_given;  /* by the application, which may have used it in an earlier call */
 
     /* Routing between shards (C9). */
     uint32_t kind;                     /* of a proposal or a query */
@@ -247,6 +249,12 @@ struct operation {
 };
 
 TAILQ_HEAD(operation_list, operation);
+
+/* Whether the error may disappear after a pause, or at another node. */
+static inline bool error_is_transient(int error)
+{
+    return error == LOCKSTEP_ENOTLEADER || error == LOCKSTEP_EFULL || error == LOCKSTEP_EUNAVAILABLE;
+}
 
 /* --- sessions --- */
 
@@ -666,6 +674,11 @@ void routed_close(struct routed_stream *routed); /* answers all messages; takes 
 
 void watches_step(struct lockstep_client *client, uint64_t now_ns);
 uint64_t watches_deadline_ns(const struct lockstep_client *client);
+
+/* --- keys.c --- */
+
+/* Correct the result of a rejected call that has the application's key. The result's text is written to `text`. */
+void client_key_qualify_rejection(struct slice key, struct lockstep_result *result, char text[LOCKSTEP_TEXT_BYTES_MAX]);
 
 /* --- messages --- */
 

@@ -5,6 +5,7 @@ lib_client = static_library(
   'endpoint.c',
   'heap.c',
   'identity.c',
+  'keys.c',
   'message.c',
   'members.c',
   'open.c',

@@ -384,6 +384,7 @@ static bool operation_move(struct operation *old, struct lockstep_client *to, st
     new->detours = old->detours;
     new->callback = old->callback;
     new->context = old->context;
+    new->key_is_given = old->key_is_given;
     new->key_bytes = old->key_bytes;
     memcpy(new->key, old->key, old->key_bytes);
 
@@ -472,13 +473,11 @@ static void operation_fail(struct operation *operation, int error, bool may_be_a
         .retry_after_ms = operation->retry_after_ms,
     };
     if (operation->is_pending) result_fail_pending(&result, operation, pending);
-    operation_end(operation, &result, NULL);
-}
 
-/* Whether the error may disappear after a pause, or at another node. */
-static bool error_is_transient(int error)
-{
-    return error == LOCKSTEP_ENOTLEADER || error == LOCKSTEP_EFULL || error == LOCKSTEP_EUNAVAILABLE;
+    char qualified[LOCKSTEP_TEXT_BYTES_MAX];
+    if (operation->key_is_given && result.fate == LOCKSTEP_NOT_APPENDED)
+        client_key_qualify_rejection(slice_of_bytes(operation->key, operation->key_bytes), &result, qualified);
+    operation_end(operation, &result, NULL);
 }
 
 void operation_fail_unnumbered(struct lockstep_client *client, uint64_t started_ns, int error, const char *text)
@@ -1285,20 +1284,16 @@ int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, locks
 
 /* --- the functions of client.h --- */
 
-/* The key travels as gRPC metadata, which must be printable ASCII and loses leading and trailing spaces. */
-bool client_key_is_valid(const char *key)
-{
-    size_t bytes = 0;
-    while (key[bytes] > ' ' && key[bytes] <= '~') bytes++;
-    return bytes > 0 && bytes <= LOCKSTEP_IDEMPOTENCY_KEY_BYTES_MAX && key[bytes] == 0;
-}
-
 int lockstep_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal,
                      lockstep_result_callback *callback, void *context)
 {
     const char *key = proposal->idempotency_key;
     if (key != NULL && (!client_key_is_valid(key) || proposal->session != 0)) return LOCKSTEP_EINVAL;
-    return client_propose(client, proposal, false, callback, context, &(struct operation *){0});
+
+    struct operation *operation;
+    const int rc = client_propose(client, proposal, false, callback, context, &operation);
+    if (rc == 0) operation->key_is_given = key != NULL;
+    return rc;
 }
 
 /* Whether a shard may redirect such a request. */

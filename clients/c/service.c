@@ -229,6 +229,7 @@ int lockstep_client_call(struct lockstep_client *client, const struct lockstep_u
     if (rc != 0) return rc;
 
     if (key != NULL) {
+        operation->key_is_given = true;
         operation->key_bytes = (uint32_t)strlen(key);
         memcpy(operation->key, key, operation->key_bytes);
     } else if (!service_generate_key(operation)) {

@@ -14,6 +14,7 @@ struct waiter {
     struct lockstep_result *result;
     struct lockstep_status *status;
     struct lockstep_unary_details *details; /* may be NULL */
+    const char *key;                        /* the application's idempotency key; may be NULL */
     bool ended;
 };
 
@@ -70,7 +71,9 @@ static int wait_for(struct waiter *waiter, int started)
     if (started != 0) {
         *waiter->result = (struct lockstep_result){
             .error = started, .fate = LOCKSTEP_NOT_APPENDED, .endpoint = "", .text = lockstep_error_text(started)};
-        return started;
+        if (waiter->key != NULL)
+            client_key_qualify_rejection(slice_of(waiter->key), waiter->result, waiter->client->kept.text);
+        return waiter->result->error;
     }
 
     while (!waiter->ended) {
@@ -84,7 +87,7 @@ static int wait_for(struct waiter *waiter, int started)
 int lockstep_propose_wait(struct lockstep_client *client, const struct lockstep_proposal *proposal,
                           struct lockstep_result *ret)
 {
-    struct waiter waiter = {.client = client, .result = ret};
+    struct waiter waiter = {.client = client, .result = ret, .key = proposal->idempotency_key};
     return wait_for(&waiter, lockstep_propose(client, proposal, wait_result_came, &waiter));
 }
 
@@ -97,8 +100,11 @@ int lockstep_query_wait(struct lockstep_client *client, const struct lockstep_qu
 int lockstep_client_call_wait(struct lockstep_client *client, const struct lockstep_unary_request *request,
                               struct lockstep_result *ret, struct lockstep_unary_details *ret_details)
 {
-    struct waiter waiter = {.client = client, .result = ret, .details = ret_details};
+    struct waiter waiter = {.client = client, .result = ret, .details = ret_details, .key = request->idempotency_key};
     if (ret_details != NULL) *ret_details = (struct lockstep_unary_details){0};
+    if (ret_details != NULL && waiter.key != NULL)
+        text_format(ret_details->idempotency_key, sizeof ret_details->idempotency_key, "%s", waiter.key);
+
     return wait_for(&waiter, lockstep_client_call(client, request, wait_details_came, &waiter));
 }
 

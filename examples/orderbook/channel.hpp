@@ -104,11 +104,19 @@ inline std::string GenerateKey()
     return key.str();
 }
 
+inline bool IsDated(const std::string &key)
+{
+    constexpr std::size_t kDateBegin = sizeof "lockstep-" - 1;
+    constexpr std::size_t kDateEnd = kDateBegin + 13;
+    return key.rfind("lockstep-", 0) == 0 &&
+           key.find_first_not_of("0123456789", kDateBegin) == kDateEnd && key[kDateEnd] == '-';
+}
+
 // What became of a command.
 enum class Fate {
     kApplied,
     kRefused,    // Your handler has rejected the call. The status is the handler's.
-    kNotApplied, // lockstep has rejected every attempt. The command never will be applied.
+    kNotApplied, // This call was not applied. An earlier one with your own key may have been.
     kUnknown,    // The command may have been applied. Retry it only with the same key.
     kReplyGone,  // The command was applied, but the cluster no longer has the response.
 };
@@ -187,6 +195,14 @@ inline Outcome AsUnknown(Outcome last)
     return last;
 }
 
+// A rejection says nothing about earlier calls with the caller's own key.
+inline Outcome WithAdviceToKeepKey(Outcome last)
+{
+    const char *note = " (only this call was not applied; keep the idempotency key for a retry)";
+    last.status = grpc::Status(last.status.error_code(), last.status.error_message() + note);
+    return last;
+}
+
 // Calls a unary method of a stub, and retries until a node answers. All attempts have the same
 // idempotency key, so the cluster applies a command only once.
 template <typename Stub, typename Request, typename Response>
@@ -198,7 +214,9 @@ Outcome Call(Stub &stub,
     const auto began = Clock::now();
     std::string key = own_key.empty() ? GenerateKey() : own_key;
     std::chrono::milliseconds backoff{0};
-    bool may_be_applied = false;
+
+    // A dated key from the caller continues an earlier call, which may have been applied.
+    bool may_be_applied = IsDated(own_key);
 
     for (;;) {
         grpc::ClientContext context;
@@ -251,7 +269,9 @@ Outcome Call(Stub &stub,
             if (Clock::now() - began <= kRetryWindow)
                 continue;
         }
-        return may_be_applied ? AsUnknown(outcome) : outcome;
+        if (may_be_applied)
+            return AsUnknown(outcome);
+        return own_key.empty() ? outcome : WithAdviceToKeepKey(outcome);
     }
 }
 

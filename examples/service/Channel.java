@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 import com.google.gson.Gson;
 import io.grpc.ChannelCredentials;
+import io.grpc.ConnectivityState;
 import io.grpc.EquivalentAddressGroup;
 import io.grpc.Grpc;
 import io.grpc.ManagedChannel;
@@ -17,11 +18,14 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Timer;
+import java.util.TimerTask;
 import java.util.UUID;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Function;
+import java.util.regex.Pattern;
 
 /** A gRPC channel that keeps working when a lockstep node fails. It suits any service. */
 final class Channel {
@@ -39,6 +43,14 @@ final class Channel {
   private static final long ATTEMPT_MS = 10_000;
   private static final long PAUSE_MS = 100;
   private static final long BACKOFF_MS_MAX = 1000;
+  private static final long REDIAL_MS = 2000;
+  private static final long DIAL_MS = 10_000;
+
+  private static final Pattern DATED_KEY = Pattern.compile("lockstep-\\d{13}-.*");
+  private static final String KEEP_THE_KEY =
+      " (only this call was not applied; keep the idempotency key for a retry)";
+
+  private static final Timer REDIAL_TIMER = new Timer("lockstep-redial", true);
 
   private static final Metadata.Key<byte[]> ENTITY_ERROR =
       Metadata.Key.of("lockstep-error-bin", Metadata.BINARY_BYTE_MARSHALLER);
@@ -50,7 +62,7 @@ final class Channel {
   enum Outcome {
     /** Your handler has rejected the call. The status is the handler's. */
     REFUSED,
-    /** lockstep has rejected every attempt. The command was not applied, and never will be. */
+    /** This call was not applied. An earlier call with your own key may have been. */
     NOT_APPLIED,
     /** The command may have been applied. Retry it only with the same key. */
     OUTCOME_UNKNOWN,
@@ -98,7 +110,10 @@ final class Channel {
     builder.keepAliveTime(10, TimeUnit.SECONDS);
     builder.keepAliveTimeout(2, TimeUnit.SECONDS);
     builder.keepAliveWithoutCalls(true);
-    return builder.build();
+
+    ManagedChannel channel = builder.build();
+    REDIAL_TIMER.schedule(new Redial(channel), REDIAL_MS, REDIAL_MS);
+    return channel;
   }
 
   /** Like the other call(), with a generated idempotency key. */
@@ -118,8 +133,10 @@ final class Channel {
     boolean isGenerated = ownKey == null || ownKey.isEmpty();
     String key = isGenerated ? generateKey() : ownKey;
     long began = System.currentTimeMillis();
-    boolean mayBeApplied = false;
     long backoffMs = 0;
+
+    // A dated key from the caller continues an earlier call, which may have been applied.
+    boolean mayBeApplied = !isGenerated && DATED_KEY.matcher(key).matches();
 
     while (true) {
       Status status;
@@ -182,6 +199,9 @@ final class Channel {
         }
       }
       if (!mayBeApplied) {
+        if (!isGenerated) {
+          status = status.withDescription(status.getDescription() + KEEP_THE_KEY);
+        }
         throw new CallException(Outcome.NOT_APPLIED, key, status, trailers);
       }
 
@@ -246,6 +266,38 @@ final class Channel {
 
   private static Metadata.Key<String> name(String text) {
     return Metadata.Key.of(text, Metadata.ASCII_STRING_MARSHALLER);
+  }
+
+  /**
+   * Java's gRPC waits up to two minutes before it dials a node again, and 30 s for a silent host.
+   * It has no settings for either, so this task shortens both until the channel is shut down.
+   */
+  private static final class Redial extends TimerTask {
+    private final ManagedChannel channel;
+    private long dialingMs;
+
+    Redial(ManagedChannel channel) {
+      this.channel = channel;
+    }
+
+    @Override
+    public void run() {
+      if (channel.isShutdown()) {
+        cancel();
+        return;
+      }
+      channel.resetConnectBackoff();
+
+      ConnectivityState state = channel.getState(false);
+      boolean isDialing = state != ConnectivityState.READY && state != ConnectivityState.IDLE;
+      dialingMs = isDialing ? dialingMs + REDIAL_MS : 0;
+
+      // This abandons the dials. Calls that are waiting start new ones.
+      if (dialingMs >= DIAL_MS) {
+        channel.enterIdle();
+        dialingMs = 0;
+      }
+    }
   }
 
   /** Gives gRPC a fixed list of nodes. Java's gRPC has no target syntax for that. */

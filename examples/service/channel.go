@@ -7,6 +7,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -38,6 +39,10 @@ const (
 	backoffMax     = time.Second
 )
 
+const keepTheKey = " (only this call was not applied; keep the idempotency key for a retry)"
+
+var datedKey = regexp.MustCompile(`^lockstep-\d{13}-`)
+
 // clockOffsetMs is the cluster's time minus this host's.
 var clockOffsetMs atomic.Int64
 
@@ -47,7 +52,7 @@ type CallOutcome string
 const (
 	// Refused means that your handler has rejected the call. The status is the handler's.
 	Refused CallOutcome = "Refused"
-	// NotApplied means that lockstep has rejected every attempt. The command was not applied, and never will be.
+	// NotApplied means that this call was not applied, and never will be. An earlier call with your own key may have been.
 	NotApplied CallOutcome = "NotApplied"
 	// OutcomeUnknown means that the command may have been applied. Retry it only with the same key.
 	OutcomeUnknown CallOutcome = "OutcomeUnknown"
@@ -160,8 +165,10 @@ func call[Request, Response any](
 
 	// Round(0) selects the wall clock, which keeps running while this host is suspended.
 	began := time.Now().Round(0)
-	mayBeApplied := false
 	var delay time.Duration
+
+	// A dated key from the caller continues an earlier call, which may have been applied.
+	mayBeApplied := !isGenerated && datedKey.MatchString(key)
 
 	for {
 		var trailer metadata.MD
@@ -230,6 +237,9 @@ func call[Request, Response any](
 			continue
 		}
 		if !mayBeApplied {
+			if !isGenerated {
+				last = status.New(last.Code(), last.Message()+keepTheKey)
+			}
 			return response, &CallError{NotApplied, key, last}
 		}
 

@@ -20,6 +20,8 @@ const OPTIONS = {
   'grpc.keepalive_permit_without_calls': 1,
   // By default, gRPC waits up to two minutes before it dials a node again.
   'grpc.max_reconnect_backoff_ms': 2000,
+  // A new channel must not inherit the dials of the one that it replaces.
+  'grpc.use_local_subchannel_pool': 1,
 };
 
 // A cluster remembers your own idempotency key for at least a minute, so stop well before that.
@@ -27,6 +29,10 @@ const RETRY_MS = 30_000;
 const ATTEMPT_MS = 10_000;
 const PAUSE_MS = 100;
 const BACKOFF_MS_MAX = 1000;
+const DIAL_MS = 5000;
+
+const DATED_KEY = /^lockstep-\d{13}-/;
+const KEEP_THE_KEY = ' (only this call was not applied; keep the idempotency key for a retry)';
 
 let clockOffsetMs = 0; // the cluster's time minus this host's
 
@@ -41,7 +47,7 @@ class CallError extends Error {
 // Your handler has rejected the call. The status is the handler's.
 class Refused extends CallError {}
 
-// lockstep has rejected every attempt. The command was not applied, and never will be.
+// This call was not applied, and never will be. An earlier call with your own key may have been.
 class NotApplied extends CallError {}
 
 // The command may have been applied. Retry it only with the same `key`.
@@ -49,6 +55,28 @@ class OutcomeUnknown extends CallError {}
 
 // The command was applied, but the cluster no longer has the response.
 class ReplyGone extends CallError {}
+
+// grpc-js never gives up a dial, and the kernel waits up to a minute between its packets to a silent host. This channel
+// therefore starts over whenever it has been without a connection for two checks in a row.
+function openRedialingChannel(target, credentials, options) {
+  const { IDLE, READY, SHUTDOWN } = grpc.connectivityState;
+  let channel = new grpc.Channel(target, credentials, options);
+  let wasDialing = false;
+
+  const timer = setInterval(() => {
+    const state = channel.getConnectivityState(false);
+    const isDialing = ![IDLE, READY, SHUTDOWN].includes(state);
+    if (state === SHUTDOWN) clearInterval(timer);
+
+    if (isDialing && wasDialing) {
+      channel.close();
+      channel = new grpc.Channel(target, credentials, options);
+    }
+    wasDialing = isDialing && !wasDialing;
+  }, DIAL_MS).unref();
+
+  return new Proxy(channel, { get: (_, name) => channel[name]?.bind?.(channel) ?? channel[name] });
+}
 
 // Returns a stub of the class Service.
 // endpoints: "NAME:PORT" for a name with the addresses of all nodes, or "IPV4:PORT,IPV4:PORT,...".
@@ -60,7 +88,7 @@ function connect(Service, endpoints, credentials = grpc.credentials.createInsecu
     throw new Error('list IPv4 addresses, or give one name that resolves to all nodes');
   }
 
-  const options = { ...OPTIONS };
+  const options = { ...OPTIONS, channelFactoryOverride: openRedialingChannel };
   if (authority) {
     options['grpc.default_authority'] = authority;
     options['grpc.ssl_target_name_override'] = authority;
@@ -106,8 +134,10 @@ function attempt(stub, method, request, key, extraMetadata) {
 async function call(stub, method, request, ownKey = undefined, extraMetadata = new grpc.Metadata()) {
   const began = Date.now();
   let key = ownKey || generateKey();
-  let mayBeApplied = false;
   let backoffMs = 0;
+
+  // A dated key from the caller continues an earlier call, which may have been applied.
+  let mayBeApplied = DATED_KEY.test(ownKey ?? '');
 
   for (;;) {
     const { error, response } = await attempt(stub, method, request, key, extraMetadata);
@@ -150,7 +180,10 @@ async function call(stub, method, request, ownKey = undefined, extraMetadata = n
       await sleep(pauseMs);
       if (Date.now() - began <= RETRY_MS) continue;
     }
-    if (!mayBeApplied) throw new NotApplied(key, error, error);
+    if (!mayBeApplied) {
+      const details = ownKey ? error.details + KEEP_THE_KEY : error.details;
+      throw new NotApplied(key, { ...error, details }, error);
+    }
 
     // The status and the trailers of a rejection would suggest that nothing was applied.
     const isRejection = outcome === 'not-appended' || retryAfter;

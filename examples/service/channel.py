@@ -41,6 +41,9 @@ ATTEMPT_SECONDS = 10
 PAUSE_SECONDS = 0.1
 BACKOFF_SECONDS_MAX = 1
 
+DATED_KEY = re.compile(r"lockstep-[0-9]{13}-")
+KEEP_THE_KEY = " (only this call was not applied; keep the idempotency key for a retry)"
+
 clock_offset = 0.0  # the cluster's time minus this host's, in seconds
 
 
@@ -69,7 +72,7 @@ class Refused(CallError):
 
 
 class NotApplied(CallError):
-    """lockstep has rejected every attempt. The command was not applied, and never will be."""
+    """This call was not applied, and never will be. An earlier call with your own key may have been."""
 
 
 class OutcomeUnknown(CallError):
@@ -140,8 +143,10 @@ def call(method, request, key=None, metadata=()):
     """
     is_generated = not key
     key = key or generate_key()
-    may_be_applied = False
     backoff = 0
+
+    # A dated key from the caller continues an earlier call, which may have been applied.
+    may_be_applied = not is_generated and bool(DATED_KEY.match(key))
 
     # Unlike the monotonic clock, the wall clock keeps running while this host is suspended.
     began = time.time()
@@ -196,7 +201,8 @@ def call(method, request, key=None, metadata=()):
             break
 
     if not may_be_applied:
-        raise NotApplied(*report) from error
+        details = error.details() if is_generated else f"{error.details()}{KEEP_THE_KEY}"
+        raise NotApplied(key, code, details, error.trailing_metadata()) from error
 
     # The status and the trailers of a rejection would suggest that nothing was applied.
     details = f"{error.details()} (the outcome is unknown; the idempotency key is {key})"

@@ -82,8 +82,10 @@ static void end_locally(struct grpc_client_call *call, int status, const char *m
 static void end_by_server(struct grpc_client_call *call)
 {
     if (call->status == STATUS_NONE && call->http_status != 200) {
-        end_locally(call, (int)grpc_status_of_http(call->http_status),
-                    "the answer is not gRPC; is this a lockstep port?", false);
+        const enum grpc_status status = grpc_status_of_http(call->http_status);
+        const char *why = status == GRPC_UNAVAILABLE ? "a proxy has answered that no node is available"
+                                                     : "the answer is not gRPC; is this a lockstep port?";
+        end_locally(call, (int)status, why, false);
     } else if (call->status == STATUS_NONE) {
         end_locally(call, GRPC_INTERNAL, "the answer ended without a status", false);
     } else if (call->status == GRPC_OK && !grpc_inbox_idle(&call->stream.inbox)) {
@@ -232,6 +234,10 @@ static int client_on_data(nghttp2_session *session, uint8_t flags, int32_t strea
 
     struct grpc_client_call *call = grpc_session_find(&client->session, stream);
     if (call == NULL) return 0;
+
+    /* The error page of a proxy has no messages. Its HTTP status decides when the response ends. */
+    if (call->http_status != 200)
+        return nghttp2_session_consume_stream(session, stream, n) == 0 ? 0 : NGHTTP2_ERR_CALLBACK_FAILURE;
 
     size_t prefixes_bytes = 0;
     while (!call->ended) {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* call_lines.c - `call_lines ENDPOINTS METHOD` calls the method with the C library for each line of standard input.
  * A line is DEADLINE_MS, the request in hexadecimal, and optionally an idempotency key. The answer is a line with the
- * fate, the error, the status, the code, the position, the key and the response in hexadecimal. */
+ * fate, the error, the status, the code, the position, the key, the response in hexadecimal and the text. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -38,7 +38,7 @@ int main(int argc, char **argv)
         printf("%d %d %" PRId32 " %" PRId32 " %" PRIu64 " %s ", (int)result.fate, result.error, details.status,
                result.code, result.position, details.idempotency_key);
         for (size_t i = 0; i < result.reply_bytes; i++) printf("%02x", result.reply[i]);
-        putchar('\n');
+        printf(" %s\n", result.text);
     }
 
     lockstep_client_close(client);

@@ -6,17 +6,20 @@ Only the full length has the stubs that need a compiler.
 
 import dataclasses
 import itertools
+import re
 import tempfile
 from concurrent import futures
 
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from grpc import StatusCode
-from harness import bank
+from harness import bank, ports, process, settings
 from harness.case import Case, main
-from harness.clients import SECONDS
-from harness.scripted import ScriptedServer, answer
+from harness.clients import SECONDS, Failure, start_drivers
+from harness.scripted import ERROR_PAGE, ScriptedServer, answer
 
 HOUR = 3600
+DATED = "lockstep-1800000000000-"
+KEEP_THE_KEY = "only this call was not applied.* keep the .*key"
 
 # What a node can answer.
 APPLIED = answer("OK", position=7, durability="fsync")
@@ -58,6 +61,7 @@ class Row:
 CASES = {
     "an answer": Row([APPLIED], "applied"),
     "failures are retried": Row([DROPPED, LEADER_LOST, PROPOSAL_LOST, TIMED_OUT, NO_LEADER, APPLIED], "applied"),
+    "a proxy's error page is retried": Row([ERROR_PAGE, ERROR_PAGE, APPLIED], "applied"),
     "back-pressure is retried": Row([BUSY, BUSY, BUSY, BUSY, APPLIED], "applied"),
     "an incomplete index is retried": Row([NOT_YET, NOT_YET, APPLIED], "applied"),
     "the caller's key is sent": Row([LEADER_LOST, APPLIED], "applied", key="order-1"),
@@ -74,6 +78,17 @@ CASES = {
     "timed out, then no such method": Row([TIMED_OUT, NO_METHOD], "unknown", "UNAVAILABLE"),
     "lost, then quarantined": Row([PROPOSAL_LOST, QUARANTINED], "unknown", "UNAVAILABLE", key="order-2"),
     "lost, then fenced": Row([LEADER_LOST, FENCED, DENIED], "unknown", "UNAVAILABLE", is_for_entities=True),
+    # A rejection describes one call. A dated key from the caller continues an earlier one, which may have been applied.
+    "resumed, then denied": Row([NO_LEADER, DENIED], "unknown", "UNAVAILABLE", key=DATED + "a"),
+    "resumed, then busy": Row([BUSY_FOR_LONG], "unknown", "UNAVAILABLE", key=DATED + "b"),
+    "resumed, then no such method": Row([NO_METHOD], "unknown", "UNAVAILABLE", key=DATED + "c"),
+    "resumed, then quarantined": Row([QUARANTINED], "unknown", "UNAVAILABLE", key=DATED + "d"),
+    "resumed, then skipped": Row([SKIPPED], "not applied", "ABORTED", key=DATED + "e"),
+    "resumed, then refused": Row([refusal("NOT_FOUND", repeated="yes")], "refused", "NOT_FOUND", key=DATED + "f"),
+    "resumed, then answered": Row([NO_LEADER, APPLIED], "applied", key=DATED + "g"),
+    "the caller's key is denied": Row([DENIED], "not applied", "PERMISSION_DENIED", key="order-3"),
+    "the caller's key meets back-pressure": Row([BUSY_FOR_LONG], "not applied", "RESOURCE_EXHAUSTED", key="order-4"),
+    "the caller's key has no date": Row([DENIED], "not applied", "PERMISSION_DENIED", key="lockstep-180000000000-a"),
     # Only the trailer makes an error a rejection.
     "busy without the trailer": Row([BUSY_AFTER_OWN_RETRY], "unknown", "UNAVAILABLE"),
     "the response does not fit": Row([answer("RESOURCE_EXHAUSTED")], "unknown", "RESOURCE_EXHAUSTED"),
@@ -145,6 +160,9 @@ class Outcomes(Case):
         self.assertRegex(keys[0], f"^{row.key}$" if row.key else r"^lockstep-\d{13}-[0-9a-f]{32}$", name)
         if row.outcome == "unknown":
             self.assertEqual(end.key, keys[-1], name)
+        if row.outcome == "not applied":
+            needs_advice = bool(row.key) and row.script[-1] != SKIPPED
+            self.assertEqual(bool(re.search(KEEP_THE_KEY, end.text)), needs_advice, f"{name}: {end.text}")
         if row.outcome == "refused" and end.code is not None:
             self.assertEqual(end.code, row.script[-1].trailers.get("code", StatusCode[row.status].value[0]), name)
         if row.outcome == "applied":
@@ -160,6 +178,31 @@ class Outcomes(Case):
             self.assertEqual(len(keys), len(rows))
 
         self.with_each_client(check)
+
+    def test_a_command_that_reaches_no_node_says_nothing_about_earlier_calls_with_its_key(self):
+        nowhere = f"127.0.0.1:{ports.free_port()}"
+
+        for driver in start_drivers(self.addCleanup, languages=("python", "node")):
+            client = driver.open([nowhere], timeout=0.05)
+            for send, arguments in (
+                (client.propose, {"command": "a"}),
+                (client.ask, {"address": "a/b", "message": "c"}),
+            ):
+                with self.assertRaisesRegex(Failure, "^OutcomeUnknown") as unknown:
+                    send(**arguments, idempotency_key=DATED + "a")
+                self.assertEqual(unknown.exception.idempotency_key, DATED + "a")
+                with self.assertRaisesRegex(Failure, f"^Unavailable: .*{KEEP_THE_KEY}"):
+                    send(**arguments, idempotency_key="order-1")
+
+        # Most of these fail in a query that precedes the command.
+        for words in ("call Deposit", "propose a", "propose a -o json", "ask a/b c"):
+            command = [settings.PROGRAM, *words.split(), "--to", nowhere, "--idempotency-key"]
+            code, _, errors = process.run([*command, DATED + "a"], SECONDS)
+            self.assertEqual(code, 6, f"{words}: {errors}")
+
+            code, _, errors = process.run([*command, "order-1"], SECONDS)
+            self.assertEqual(code, 4, f"{words}: {errors}")
+            self.assertRegex(errors, KEEP_THE_KEY)
 
     def test_a_rejected_call_waits_as_long_as_it_is_told_and_then_longer(self):
         def check(client):

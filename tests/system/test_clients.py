@@ -541,6 +541,7 @@ class FakeNode(rpc.LockstepServicer):
         self.is_kept, self.is_closed = threading.Event(), threading.Event()
         self.metadata, self.events, self.changes = [], [], []
         self.located = pb.LocateResponse()
+        self.keep_alives_to_hold = 0
 
     def _serve(self, request, context):
         self.requests.append(request)
@@ -560,6 +561,9 @@ class FakeNode(rpc.LockstepServicer):
         return self.located
 
     def KeepAlive(self, request, context):
+        if self.keep_alives_to_hold:
+            self.keep_alives_to_hold -= 1
+            self.is_kept.wait(2 * SECONDS)
         self.is_kept.set()
         return pb.KeepAliveResponse()
 
@@ -723,6 +727,14 @@ class Protocol(WithFakes):
         self.assertEqual(client.propose(command="a")["position"], HIGH)
         self.assertTrue(client.fake.is_kept.wait(SECONDS))
         self.wait(closes_its_session)
+
+    @behaviour
+    def test_a_keep_alive_without_an_answer_is_repeated_although_pings_succeed(self, client):  # C5
+        """Behind a gRPC proxy, other nodes answer the pings for a frozen one."""
+        client.fake.keep_alives_to_hold = 1
+        self.addCleanup(client.fake.is_kept.set)
+        client.propose(command="a")
+        self.assertTrue(client.fake.is_kept.wait(SECONDS))
 
     @behaviour
     def test_closing_ends_commands_and_watches(self, client):

@@ -379,7 +379,10 @@ export class Refused extends LockstepError {
   issues: Issue[] | undefined;
 }
 
-/** The command was certainly not applied, or the query was not answered. */
+/**
+ * This call was certainly not applied, or the query was not answered. An earlier call with your own idempotency key may
+ * have been applied, so keep that key for a retry.
+ */
 export class NotApplied extends LockstepError {}
 
 /** No leader accepted the request in time. Try again later. */
@@ -405,7 +408,7 @@ export class HandshakeFailed extends NotApplied {}
  * or repeat the command if it had an idempotency key.
  */
 export class OutcomeUnknown extends LockstepError {
-  /** After `call()`: the key with which you can retry the command. */
+  /** After `call()`, or if you have passed a key: the key with which you can retry the command. */
   idempotencyKey: string | undefined;
 }
 

@@ -4,6 +4,7 @@
 
 const { Cluster, ELSEWHERE } = require('./cluster');
 const { BulkError, Code, Invalid, OutcomeUnknown, Refused } = require('./errors');
+const { errorForKey } = require('./keys');
 const pb = require('./pb');
 const { pathOf } = require('./service');
 const { Session } = require('./session');
@@ -197,12 +198,22 @@ class Client {
     }
   }
 
+  /**
+   * Like Cluster.within(), for a command that may have the caller's idempotency key.
+   * @type {<T>(options: api.CommandOptions, action: (request: Request) => Promise<T>) => Promise<T>}
+   */
+  #withinCommand(options, action) {
+    const running = this.#cluster.within(options, action);
+    const key = options.idempotencyKey;
+    return key === undefined ? running : running.catch((error) => Promise.reject(errorForKey(error, key)));
+  }
+
   /** @type {api.Client['propose']} */
   async propose(command, options = {}) {
     const bytes = commandBytes(command);
     const key = options.idempotencyKey;
 
-    const response = await this.#cluster.within(options, async (request) => {
+    const response = await this.#withinCommand(options, async (request) => {
       if (key === undefined) return this.#proposeInSession(bytes, request);
 
       request.key = checkedKey(key);
@@ -217,7 +228,7 @@ class Client {
     if (!(message instanceof Uint8Array)) throw new Invalid('the request must be an encoded protobuf message');
     const path = pathOf(method);
 
-    return this.#cluster.within(options, async (request) => {
+    return this.#withinCommand(options, async (request) => {
       if (options.idempotencyKey === undefined) request.generateKey();
       else request.key = checkedKey(options.idempotencyKey);
 
@@ -329,7 +340,7 @@ class Client {
 
     this.#asking++;
     try {
-      return await this.#cluster.within(options, async (request) => {
+      return await this.#withinCommand(options, async (request) => {
         const mayBeBatched = this.#asking > 1 && key === undefined && !operator;
         const response = mayBeBatched ? await this.#askInSession(bytes, request) : null;
         return replyOf(response ?? (await this.#askWithKey(bytes, options, request)));

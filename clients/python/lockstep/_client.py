@@ -10,7 +10,7 @@ import re
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
 
-from . import _loop, _service
+from . import _keys, _loop, _service
 from . import _pb as pb
 from ._cluster import FENCED, MOVED, Attempts, Cluster
 from ._errors import BulkError, Invalid, LockstepError, OutcomeUnknown, Refused
@@ -224,8 +224,8 @@ class AsyncClient:
     ) -> Reply:
         """Send a message to an entity, which handles it once. Waits for the reply, even if the entity defers it."""
         request = pb.encode(pb.AskRequest, address=address, message=checked_name(message), fields=json_of(fields))
-        response = await self._proposer.ask(request, self._attempts(timeout, idempotency_key))
-        return reply_of(response)
+        with _keys.given_by_caller(idempotency_key):
+            return reply_of(await self._proposer.ask(request, self._attempts(timeout, idempotency_key)))
 
     async def read(
         self,
@@ -335,12 +335,11 @@ class AsyncClient:
         """
         attempts = self._attempts(timeout, idempotency_key)
         if idempotency_key is None:
-            response = await self._proposer.propose(bytes_of(command), attempts)
-        else:
-            request = pb.encode(pb.ProposeRequest, command=bytes_of(command))
-            response = await self._cluster.call("Lockstep/Propose", request, attempts)
+            return _result_of(await self._proposer.propose(bytes_of(command), attempts))
 
-        return _result_of(response)
+        request = pb.encode(pb.ProposeRequest, command=bytes_of(command))
+        with _keys.given_by_caller(idempotency_key):
+            return _result_of(await self._cluster.call("Lockstep/Propose", request, attempts))
 
     async def call(
         self,
@@ -367,7 +366,8 @@ class AsyncClient:
             attempts.generate_key()
 
         try:
-            return _result_of(await self._cluster.call(_service.path_of(method), encoded, attempts))
+            with _keys.given_by_caller(idempotency_key):
+                return _result_of(await self._cluster.call(_service.path_of(method), encoded, attempts))
         except OutcomeUnknown as unknown:
             unknown.idempotency_key = attempts.key
             raise

@@ -30,7 +30,7 @@ class Refused(LockstepError):
 class OutcomeUnknown(LockstepError):
     """The command may have been applied or may be applied later, or its deferred reply has not arrived.
 
-    After call(), `idempotency_key` is the key with which you can retry it.
+    After call(), or if you have passed a key, `idempotency_key` is the key with which you can retry it.
     """
 
     idempotency_key: str | None = None
@@ -69,7 +69,10 @@ class Gap(LockstepError):
 
 
 class NotApplied(LockstepError):
-    """The command was certainly not applied, and never will be; or the query was not answered."""
+    """This call was certainly not applied, and never will be; or the query was not answered.
+
+    An earlier call with your own idempotency key may have been applied, so keep that key for a retry.
+    """
 
 
 class Unavailable(NotApplied):

@@ -1,9 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Generates idempotency keys. The date in a key lets the cluster reject a copy that is too old to be recognized."""
+"""Idempotency keys. The date in a key lets the cluster reject a copy that is too old to be recognized."""
 
+import contextlib
 import os
+import re
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+
+from ._errors import NotApplied, OutcomeUnknown, Skipped
+
+_DATED = re.compile(r"lockstep-[0-9]{13}-")
 
 _clock_offset = 0.0  # the cluster's time minus this host's, in seconds
 
@@ -17,3 +23,28 @@ def learn_time(trailers: Mapping[str, str]) -> None:
     global _clock_offset
     if "lockstep-time" in trailers:
         _clock_offset = int(trailers["lockstep-time"]) / 1000 - time.time()
+
+
+@contextlib.contextmanager
+def given_by_caller(key: str | None) -> Iterator[None]:
+    """Surround a call that may have the caller's key. A rejection says nothing about earlier calls with that key."""
+    if key is None:
+        yield
+        return
+
+    try:
+        yield
+    except Skipped:  # the cluster stores this answer with the key
+        raise
+    except OutcomeUnknown as unknown:
+        unknown.idempotency_key = key
+        raise
+    except NotApplied as rejection:
+        if not _DATED.match(key):
+            rejection.args = (f"{rejection} (only this call was not applied; keep the idempotency key for a retry)",)
+            raise
+
+        # A dated key comes from an earlier call whose outcome was unknown.
+        resumed = OutcomeUnknown(f"{rejection} (an earlier call with this idempotency key may have been applied)")
+        resumed.idempotency_key = key
+        raise resumed from None

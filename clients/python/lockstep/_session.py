@@ -18,6 +18,9 @@ from ._errors import LockstepError, OutcomeUnknown, Refused
 PLAIN = pb.Kind.KIND_PLAIN
 ASK = pb.Kind.KIND_ASK
 
+# Requests in the background need a timeout, too. Behind a gRPC proxy, other nodes answer the pings for a frozen one.
+BACKGROUND_OPEN_SECONDS = 10.0
+
 
 class Session:
     def __init__(self, response: pb.Message) -> None:
@@ -92,7 +95,7 @@ class Proposer:
         if self._opening:
             return
 
-        attempts = Attempts()
+        attempts = Attempts(BACKGROUND_OPEN_SECONDS)
         with contextlib.suppress(LockstepError):
             async with self.cluster.deadline(attempts):
                 await self._open_session(attempts)
@@ -105,7 +108,7 @@ class Proposer:
                 return
 
             with contextlib.suppress(LockstepError):  # the next command reports the same error
-                await self.cluster.call("Lockstep/KeepAlive", request, Attempts())
+                await self.cluster.call("Lockstep/KeepAlive", request, Attempts(session.expiry / 6))
 
     @_loop.on_loop
     async def close(self) -> None:

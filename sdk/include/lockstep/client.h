@@ -147,7 +147,8 @@ struct lockstep_client *lockstep_client_shard(struct lockstep_client *client, ui
 enum lockstep_fate {
     /* proposal: committed by a majority at the cluster's durability level, and applied. Query: answered */
     LOCKSTEP_APPLIED = 1,
-    /* proposal: certainly not applied, and may be proposed again. Query: not answered */
+    /* proposal: this call was certainly not applied, and may be repeated. An earlier call with your own idempotency key
+     * may have been applied, so keep that key. Query: not answered */
     LOCKSTEP_NOT_APPENDED = 2,
     LOCKSTEP_UNKNOWN = 3, /* the command may be applied already, later, or never */
     LOCKSTEP_SKIPPED = 4, /* the command is in the log, but never applied: it breaks the state machine */
@@ -184,7 +185,8 @@ struct lockstep_proposal {
     /* NULL, or 1 to 128 printable ASCII characters without blanks, in place of a session. Proposals with the same key
      * are applied once, even if different processes send them. The library repeats such a proposal for
      * at most 30 s after an attempt of unknown fate, because a cluster may forget a key after a minute. Not for
-     * streams. */
+     * streams. A dated key, such as one from lockstep_unary_details, continues an earlier call: if it is rejected, the
+     * fate is LOCKSTEP_UNKNOWN. */
     const char *idempotency_key;
 };
 

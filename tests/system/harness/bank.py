@@ -2,6 +2,7 @@
 """The clients that can call the bank of examples/service: the stubs, the libraries and the command line."""
 
 import dataclasses
+import functools
 import json
 import pathlib
 import re
@@ -59,15 +60,21 @@ def shell(folder, script):
     assert code == 0, f"{script}\n{out}{errors}"
 
 
-def start_stub(folder, language, endpoints):
-    """Follow the README, whose last line in each section runs the client."""
+@functools.cache
+def build_stub(folder, language):
+    """Follow the README, whose last line in each section runs the client. Returns the script that runs it."""
     readme = (EXAMPLE / "README.md").read_text()
     script = re.search(rf"(?s)\n## {re.escape(language)}\n.*?```sh\n(.*?)\n```", readme)[1]
     *build, run = script.splitlines()
 
     shell(folder, "\n".join([*build, "declare -p jars >variables 2>/dev/null || true"]))
     variables = (folder / "variables").read_text()
-    return Program("bash", "-c", f"{variables}exec {run} -", directory=folder, variables={"ENDPOINTS": endpoints})
+    return f"{variables}exec {run} -"
+
+
+def start_stub(folder, language, endpoints, prefix=()):
+    script = build_stub(folder, language)
+    return Program(*prefix, "bash", "-c", script, directory=folder, variables={"ENDPOINTS": endpoints})
 
 
 def field(number, data):
@@ -100,11 +107,12 @@ class End:
     code: int | None = None
     cents: int | None = None
     position: int | None = None
+    text: str | None = None
 
 
 class Stub:
-    def __init__(self, enter, endpoints, folder, language):
-        self.program = enter(start_stub(folder, language, endpoints))
+    def __init__(self, enter, endpoints, folder, language, prefix=()):
+        self.program = enter(start_stub(folder, language, endpoints, prefix))
 
     def deposit(self, name, key=None, seconds=None):
         line = self.program(f"{name} {key}" if key else name)
@@ -113,14 +121,14 @@ class Stub:
 
         outcome, status, key = re.match(r"(\w+), status (\d+), key (\S+): ", line).groups()
         words = re.findall("[A-Z][a-z]+", outcome) or outcome.split("_")
-        return End(" ".join(words).lower().removeprefix("outcome "), STATUS_NAMES[int(status)], key)
+        return End(" ".join(words).lower().removeprefix("outcome "), STATUS_NAMES[int(status)], key, text=line)
 
 
 class Package:
     """The Python or the Node.js library."""
 
-    def __init__(self, add_cleanup, endpoints, language):
-        self.client = start_drivers(add_cleanup, languages=[language])[0].open(endpoints.split(","))
+    def __init__(self, add_cleanup, endpoints, language, prefix=()):
+        self.client = start_drivers(add_cleanup, languages=[language], prefix=prefix)[0].open(endpoints.split(","))
 
     def deposit(self, name, key=None, seconds=SECONDS):
         options = {"idempotency_key": key} if key else {}
@@ -130,45 +138,49 @@ class Package:
             if error.kind == "Refused":
                 return End("refused", STATUS_NAMES[error.status], code=error.code)
             if error.kind in ("Unavailable", "Invalid", "Denied", "Skipped"):
-                return End("not applied")
+                return End("not applied", text=str(error))
             return End({"OutcomeUnknown": "unknown", "ReplyGone": "reply gone"}[error.kind], key=error.idempotency_key)
         return End("applied", cents=cents_of(result["reply"]), position=result["position"])
 
 
 class CLibrary:
-    def __init__(self, enter, endpoints):
-        self.program = enter(Program(settings.CALL_LINES, endpoints, DEPOSIT))
+    def __init__(self, enter, endpoints, prefix=()):
+        self.program = enter(Program(*prefix, settings.CALL_LINES, endpoints, DEPOSIT))
 
     def deposit(self, name, key=None, seconds=SECONDS):
         line = self.program(f"{int(seconds * 1000)} {deposit_request(name)} {key or ''}")
-        *numbers, key, response = line.rstrip("\n").split(" ")
+        *numbers, key, response, text = line.rstrip("\n").split(" ", 7)
         fate, error, status, code, position = map(int, numbers)
 
         if status:
             return End("refused", STATUS_NAMES[status], code=code)
         if not error:
             return End("applied", cents=cents_of(response), position=position)
-        return End({1: "reply gone", 2: "not applied", 3: "unknown", 4: "not applied"}[fate], key=key)
+        return End({1: "reply gone", 2: "not applied", 3: "unknown", 4: "not applied"}[fate], key=key, text=text)
 
 
 class CommandLine:
     """Each deposit is a new process, so it remembers nothing of earlier ones."""
 
-    EXIT_CODES = {"applied": [0], "reply gone": [1], "refused": [5], "not applied": [3, 5], "unknown": [6]}
+    EXIT_CODES = {"applied": [0], "reply gone": [1], "refused": [5], "not applied": [3, 4, 5], "unknown": [6]}
 
-    def __init__(self, endpoints):
-        self.endpoints = endpoints
+    def __init__(self, endpoints, prefix=()):
+        self.endpoints, self.prefix = endpoints, prefix
 
     def deposit(self, name, key=None, seconds=SECONDS):
         flags = ["--to", self.endpoints, "--timeout", f"{int(seconds * 1000)}ms", "-o", "json"]
         flags += ["--idempotency-key", key] if key else []
         request = json.dumps({"name": name, "cents": 5})
-        code, out, errors = process.run([settings.PROGRAM, "call", "Deposit", request, *flags], 2 * SECONDS)
+        code, out, errors = process.run(
+            [*self.prefix, settings.PROGRAM, "call", "Deposit", request, *flags], 2 * SECONDS
+        )
 
         called = json.loads(out)
-        outcome = called.get("outcome", "not-appended")  # an Error, before anything was sent
-        if outcome in ("not-appended", "skipped"):
-            end = End("not applied")
+        outcome = called.get("outcome")  # None in an Error, before anything was sent
+        if outcome is None and code == 6:
+            end = End("unknown", key=key)
+        elif outcome in (None, "not-appended", "skipped"):
+            end = End("not applied", text=errors)
         elif outcome == "refused":
             end = End("refused", STATUS_NAMES[called["status"]], code=called["code"])
         elif called["response"] is not None:

@@ -40,6 +40,10 @@ def answer(status, **trailers):
     return Answer(status and StatusCode[status], trailers)
 
 
+# What a proxy sends while it reaches no node. This is HTML, and not gRPC.
+ERROR_PAGE = answer("UNAVAILABLE")
+
+
 @dataclasses.dataclass(frozen=True)
 class Attempt:
     key: str
@@ -112,6 +116,10 @@ class ScriptedServer:
 
         if scripted.status is None:
             raise ConnectionAbortedError
+        if scripted is ERROR_PAGE:
+            http2.send_headers(stream, [(":status", "503"), ("content-type", "text/html")])
+            http2.send_data(stream, b"<html><body>No server is available.</body></html>", end_stream=True)
+            return
 
         trailers = [("grpc-status", str(scripted.status.value[0]))]
         for name, value in scripted.trailers.items():
