@@ -2,40 +2,23 @@
 """Clients behind the configurations of docs/load-balancers.md, while nodes restart, die and are isolated."""
 
 import contextlib
-import pathlib
-import re
-import shutil
-import socket
 import sys
 import threading
 from concurrent import futures
 
 import grpc
 
-from harness import network, ports, process, settings
+from harness import balancers, network, process, settings
 from harness.api import pb, rpc
+from harness.balancers import GRPC_PROXIES, NAME
 from harness.case import Case, main
 from harness.waiting import until
 
 sys.path.append(str(settings.SOURCE / "examples/service"))
 import channel
 
-GUIDE = (settings.SOURCE / "docs/load-balancers.md").read_text()
-NAME = "db.example.org"
 SECONDS = settings.timeout(60)
 CALLS = 12  # enough for a balancer to try every node several times
-# In a user namespace, root is the only user that nginx can give its directories to.
-NGINX = """daemon off; master_process off; user root; pid nginx.pid; events {}
-http {
-    access_log off;
-    client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
-    %s
-}"""
-
-
-def is_listening(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 class Client:
@@ -57,35 +40,12 @@ class LoadBalancers(Case):
         self.network = network.Network(["n1", "n2", "n3"])
         self.addCleanup(self.network.close)
         self.nodes = self.cluster(network=self.network, tls=True, sections={"transport": {"shared_memory": "off"}})
-        for node in self.nodes.nodes:
-            self.nodes.authority.node(node.name, "--host", NAME, host=node.host)
-
-        self.files = pathlib.Path(self.directory, "proxy")
-        self.files.mkdir()
-        proxy = self.nodes.grant("proxy", ["write"])
-        server = self.nodes.authority.node("n1", "--host", NAME, host=self.nodes.nodes[0].host)
-        for name, identity in (("proxy", proxy), ("db", server)):
-            (self.files / f"{name}.pem").write_text(identity.certificate.read_text() + identity.key.read_text())
-            shutil.copy(identity.key, self.files / f"{name}.key")
-        for name in ("ca.pem", "callers.pem"):
-            shutil.copy(proxy.ca, self.files / name)
-
+        self.balancers = balancers.Balancers(self)
+        self.balancers.issue_certificates(self.nodes)
         self.nodes.start().ready()
 
     def start_balancer(self, heading):
-        """Run the configuration under this heading of the guide, and return its address."""
-        program, text = re.search(rf"(?s)\n## {heading}\n.*?```(\w+)\n(.*?\n)```", GUIDE).groups()
-        port = ports.free_port()
-        text = text.replace("7400", str(port)).replace("10.0.0.", network.PREFIX).replace("/etc/proxy", str(self.files))
-
-        file = self.files / f"{port}.conf"
-        file.write_text(NGINX % text if program == "nginx" else text)
-        arguments = ["-e", "stderr", "-p", ".", "-c"] if program == "nginx" else ["-db", "-n", "100", "-f"]
-        log = file.with_suffix(".log")
-        command = [shutil.which(program) or f"/usr/sbin/{program}", *arguments, file]
-        self.addCleanup(process.end, process.start(command, log, directory=self.files))
-        until(lambda: is_listening(port), SECONDS, log.read_text)
-        return f"127.0.0.1:{port}"
+        return f"127.0.0.1:{self.balancers.start(heading)}"
 
     def client_with_call(self, name, address):
         # Without the last option, the channels of this process would share one connection and one health watch.
@@ -141,8 +101,29 @@ class LoadBalancers(Case):
                 self.nodes.ready()
                 wait_for_calls(3 * CALLS)
 
+    def test_a_grpc_proxy_forwards_no_health_watch_and_keeps_a_busy_connection(self):
+        def connections_to(address):
+            _, listing, _ = process.run(["ss", "-Htn", "state", "established", "dst", address])
+            return [line.split()[2] for line in listing.splitlines()]
+
+        for heading in GRPC_PROXIES:
+            address = self.start_balancer(heading)
+            options = [("grpc.default_authority", NAME), ("grpc.enable_retries", 0)]
+            connection = self.enterContext(grpc.secure_channel(address, self.nodes.identity.grpc(), options))
+
+            # At a frozen node, the watch would hold all calls of its channel.
+            with self.assertRaises(grpc.RpcError, msg=heading) as ended:
+                next(connection.unary_stream("/grpc.health.v1.Health/Watch")(b"", timeout=SECONDS))
+            self.assertEqual(ended.exception.code(), grpc.StatusCode.UNIMPLEMENTED, heading)
+
+            # By default, nginx closes a connection after 1,000 calls.
+            (before,) = connections_to(address)
+            for _ in range(1100):
+                connection.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=SECONDS)
+            self.assertEqual(connections_to(address), [before], heading)
+
     def test_clients_continue_when_a_node_is_isolated_or_killed(self):
-        # A balancer sends the health watches of three clients to three different nodes.
+        # The TCP balancer sends three clients to three different nodes.
         clients = []
         for heading in ("HAProxy for TCP", "HAProxy for gRPC", "nginx for gRPC"):
             address = self.start_balancer(heading)
