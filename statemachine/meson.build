@@ -57,6 +57,7 @@ lib_statemachine = static_library(
   'runner/elf_file.c',
   'runner/events.c',
   'runner/exceptions.c',
+  'runner/libraries.c',
   'runner/linkage.c',
   'runner/key_alerts.c',
   'runner/key_id.c',

@@ -237,6 +237,7 @@ HOMES = {
     "seccomp.h": ["statemachine/runner/confinement.c"],
     "dlfcn.h": [
         "statemachine/runner/plugin.c",
+        "statemachine/runner/libraries.c",
         "statemachine/runner/linkage.c",
         "proto/transcode_load.c",
         "tests/support/tsan_close.c",
@@ -245,6 +246,7 @@ HOMES = {
     ],
     "elf.h": [
         "statemachine/runner/elf_file.c",
+        "statemachine/runner/elf_file.h",
         "statemachine/runner/plugin.c",
         "kit/testing/lint.c",
         "statemachine/runtime/managed/tables/build_id.c",

@@ -363,14 +363,14 @@ static void child_main_note_handlers(void)
 }
 
 /* Only a child that tests forked snapshots may fork. Returns like confinement_enter(). */
-static int child_main_confine(const char *readable, char *why, size_t why_capacity)
+static int child_main_confine(const struct version_file *file, const char *readable, char *why, size_t why_capacity)
 {
     const bool forks = self.page->setup.forks_snapshots;
     if (forks) reader_processes_open(&self.forks, 0);
     if (!confinement_is_wanted()) return 0;
 
-    return forks ? confinement_enter_forking(readable, why, why_capacity)
-                 : confinement_enter_reading(readable, why, why_capacity);
+    return forks ? confinement_enter_forking(file, readable, why, why_capacity)
+                 : confinement_enter_reading(file, readable, why, why_capacity);
 }
 
 /* Handle CHILD_LOAD: load the plugin from shared memory, and build the table of wrappers. A failure exits the
@@ -383,7 +383,7 @@ static void child_main_do_load(uint8_t *memory)
     /* Confine the process before loading, because a plugin's constructors already run user code. */
     const char *readable = self.page->state_directory[0] != 0 ? self.page->state_directory : NULL;
     channel_protect(self.board);
-    if (child_main_confine(readable, why, sizeof why) != 0) child_main_fail(CAUSE_FILE, LOCKSTEP_EIO, why);
+    if (child_main_confine(&file, readable, why, sizeof why) != 0) child_main_fail(CAUSE_FILE, LOCKSTEP_EIO, why);
     crash_watch(self.board, &self.plugin, self.page->path);
     int rc = plugin_load(&file, self.page->path, NULL, &self.plugin, why, sizeof why);
     if (rc != 0) child_main_fail(CAUSE_FILE, rc, why);

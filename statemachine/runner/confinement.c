@@ -32,8 +32,17 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "statemachine/runner/libraries.h"
 
 #define COUNT(array) (sizeof(array) / sizeof *(array))
+
+/* What a process may do beyond what all confined processes may. */
+struct allowance {
+    const struct version_file *plugin; /* read its shared libraries */
+    const char *directory;             /* read its files */
+    const char *program;               /* execute it */
+    bool allows_readers;               /* fork */
+};
 
 static bool host_has_landlock(void)
 {
@@ -94,9 +103,18 @@ static void environment_erase(void)
 
 /* --- Landlock --- */
 
-/* Restrict reading to the files that a plugin needs. Returns 0 or an errno. */
-static int landlock_enter(const char *program, const char *directory)
+/* Allow reading a file, or all files below a directory. */
+static void landlock_allow(int fd, void *ruleset)
 {
+    const struct landlock_path_beneath_attr rule = {.allowed_access = LANDLOCK_ACCESS_FS_READ_FILE, .parent_fd = fd};
+    (void)syscall(SYS_landlock_add_rule, *(int *)ruleset, LANDLOCK_RULE_PATH_BENEATH, &rule, 0);
+}
+
+/* Restrict reading to the files that a plugin needs. Returns 0 or an errno. */
+static int landlock_enter(const struct allowance *allowance)
+{
+    const char *program = allowance->program;
+
     /* The loader's files; the process itself, for backtraces; the limits of memory (X11); and the time zones. */
     const char *const readable[] = {"/etc/ld.so.cache",
                                     "/lib",
@@ -112,7 +130,7 @@ static int landlock_enter(const char *program, const char *directory)
                                     "/proc/meminfo",
                                     "/sys/fs/cgroup",
                                     "/usr/share/zoneinfo",
-                                    directory,
+                                    allowance->directory,
                                     program,
                                     program != NULL ? CONFINEMENT_INPUT : NULL};
 
@@ -129,15 +147,18 @@ static int landlock_enter(const char *program, const char *directory)
     for (size_t i = 0; i < COUNT(readable); i++) {
         if (readable[i] == NULL) continue;
 
-        const struct landlock_path_beneath_attr rule = {.allowed_access = LANDLOCK_ACCESS_FS_READ_FILE,
-                                                        .parent_fd = open(readable[i], O_PATH | O_CLOEXEC)};
-        if (rule.parent_fd < 0) continue;
-        (void)syscall(SYS_landlock_add_rule, ruleset, LANDLOCK_RULE_PATH_BENEATH, &rule, 0);
+        const int fd = open(readable[i], O_PATH | O_CLOEXEC);
+        if (fd < 0) continue;
+        landlock_allow(fd, &ruleset);
 
         /* Keep /proc descriptors open. The kernel drops an unreferenced /proc entry, and the rule would not match
          * the entry's next inode. */
-        if (strncmp(readable[i], "/proc/", 6) != 0) (void)close(rule.parent_fd);
+        if (strncmp(readable[i], "/proc/", 6) != 0) (void)close(fd);
     }
+
+    /* Allow other libraries one by one. Their directories may also hold keys or data, and a plugin chooses its own
+     * RUNPATH. */
+    if (allowance->plugin != NULL) libraries_find(allowance->plugin, landlock_allow, &ruleset);
 
     int error = syscall(SYS_landlock_restrict_self, ruleset, 0) == 0 ? 0 : errno;
     (void)close(ruleset);
@@ -282,9 +303,8 @@ static void confinement_exit(int status, void *context)
     _exit(status);
 }
 
-/* Apply all restrictions. `program` is the binary that may still be executed, and `directory` has further files
- * that may be read; each may be NULL. Returns 0 or an errno. */
-static int confinement_restrict(const char *program, const char *directory, bool allows_readers)
+/* Apply all restrictions. Returns 0 or an errno. */
+static int confinement_restrict(struct allowance allowance)
 {
     struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
     const struct __user_cap_data_struct none[_LINUX_CAPABILITY_U32S_3] = {{0}};
@@ -303,8 +323,8 @@ static int confinement_restrict(const char *program, const char *directory, bool
 
     /* Landlock comes first, because the seccomp filter forbids its system calls. */
     int error = prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 ? 0 : errno;
-    if (error == 0 && host_has_landlock()) error = landlock_enter(program, directory);
-    if (error == 0 && host_has_seccomp()) error = filters_enter(program, allows_readers);
+    if (error == 0 && host_has_landlock()) error = landlock_enter(&allowance);
+    if (error == 0 && host_has_seccomp()) error = filters_enter(allowance.program, allowance.allows_readers);
     return error;
 }
 
@@ -312,7 +332,7 @@ void confinement_execute(const char *const *arguments, size_t memory_bytes)
 {
     /* Set the memory limit last. This forked process may already exceed the limit, and building the filters needs to
      * allocate. */
-    if (confinement_restrict(arguments[0], NULL, false) != 0) _exit(1);
+    if (confinement_restrict((struct allowance){.program = arguments[0]}) != 0) _exit(1);
     (void)setrlimit(RLIMIT_DATA, &(struct rlimit){memory_bytes, memory_bytes});
     (void)execve(arguments[0], (char *const *)(uintptr_t)arguments, (char *[]){NULL});
     _exit(1);
@@ -320,7 +340,7 @@ void confinement_execute(const char *const *arguments, size_t memory_bytes)
 
 int confinement_enter(char *why, size_t why_capacity)
 {
-    return confinement_enter_reading(NULL, why, why_capacity);
+    return confinement_enter_reading(NULL, NULL, why, why_capacity);
 }
 
 /* Turn the result of confinement_restrict() into that of confinement_enter(). */
@@ -335,12 +355,14 @@ static int confinement_explain(int error, char *why, size_t why_capacity)
         strerror(error));
 }
 
-int confinement_enter_reading(const char *directory, char *why, size_t why_capacity)
+int confinement_enter_reading(const struct version_file *plugin, const char *directory, char *why, size_t why_capacity)
 {
-    return confinement_explain(confinement_restrict(NULL, directory, false), why, why_capacity);
+    const struct allowance allowance = {.plugin = plugin, .directory = directory};
+    return confinement_explain(confinement_restrict(allowance), why, why_capacity);
 }
 
-int confinement_enter_forking(const char *directory, char *why, size_t why_capacity)
+int confinement_enter_forking(const struct version_file *plugin, const char *directory, char *why, size_t why_capacity)
 {
-    return confinement_explain(confinement_restrict(NULL, directory, true), why, why_capacity);
+    const struct allowance allowance = {.plugin = plugin, .directory = directory, .allows_readers = true};
+    return confinement_explain(confinement_restrict(allowance), why, why_capacity);
 }

@@ -7,6 +7,8 @@
 #include <stdbool.h>
 #include <stddef.h>
 
+#include "storage/directory/version_file.h"
+
 /* The values are a part of a member's report. */
 enum confinement { CONFINEMENT_FULL, CONFINEMENT_OFF, CONFINEMENT_NO_LANDLOCK, CONFINEMENT_NO_SECCOMP, CONFINEMENTS };
 
@@ -26,12 +28,13 @@ bool confinement_is_wanted(void);
  * Returns 0; EIO: the host has rejected, `why` says so, and the caller must not load the file. */
 int confinement_enter(char *why, size_t why_capacity);
 
-/* The same, but the process may also read the present and future files of a directory, which must exist by now. */
-int confinement_enter_reading(const char *directory, char *why, size_t why_capacity);
+/* The same, but the process may also read the shared libraries that a plugin needs, and the present and future files of
+ * a directory, which must exist by now. Each may be NULL. */
+int confinement_enter_reading(const struct version_file *plugin, const char *directory, char *why, size_t why_capacity);
 
 /* The same for a node's runner, which may also fork readers. So can its plugin, and therefore the caller must be in a
  * process group of its own, which its parent kills. */
-int confinement_enter_forking(const char *directory, char *why, size_t why_capacity);
+int confinement_enter_forking(const struct version_file *plugin, const char *directory, char *why, size_t why_capacity);
 
 /* Execute a program that parses untrusted input, under the same confinement; exit on failure. arguments[0] is the
  * program's path. The program may reopen its standard input as CONFINEMENT_INPUT, and may allocate memory_bytes. */

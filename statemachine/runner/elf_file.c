@@ -35,6 +35,12 @@ struct elf_name elf_string(const struct version_file *file, uint64_t at)
     return name;
 }
 
+const char *elf_whole_string(const struct version_file *file, uint64_t at)
+{
+    const bool ends = at < file->count && memchr(file->bytes + at, 0, file->count - at) != NULL;
+    return ends ? (const char *)file->bytes + at : NULL;
+}
+
 /* --- architectures --- */
 
 static const struct {
@@ -132,23 +138,69 @@ static bool elf_dynamic_value(const struct version_file *file, int tag, unsigned
     return false;
 }
 
-bool elf_needed_library(const struct version_file *file, unsigned index, struct elf_name *ret)
+/* The dynamic segment refers to its tables by virtual address. Returns the offset in the file, or the file's size if
+ * no segment contains the address. */
+static uint64_t elf_offset_of(const struct version_file *file, uint64_t address)
 {
-    uint64_t strings, name_offset;
-    if (!elf_dynamic_value(file, DT_STRTAB, 0, &strings)) return false;
-    if (!elf_dynamic_value(file, DT_NEEDED, index, &name_offset)) return false;
-
-    /* DT_STRTAB is a virtual address. The segment that contains the address gives the offset in the file. */
     Elf64_Phdr segment;
     for (unsigned i = 0; elf_segment(file, i, &segment); i++) {
         /* For an address below the segment, the subtraction wraps around and fails the size check as well. */
-        uint64_t offset_in_segment = strings + name_offset - segment.p_vaddr;
-        if (segment.p_type != PT_LOAD || offset_in_segment >= segment.p_filesz) continue;
-
-        *ret = elf_string(file, segment.p_offset + offset_in_segment);
-        return true;
+        uint64_t offset_in_segment = address - segment.p_vaddr;
+        if (segment.p_type == PT_LOAD && offset_in_segment < segment.p_filesz)
+            return segment.p_offset + offset_in_segment;
     }
-    return false;
+    return file->count;
+}
+
+bool elf_is_library(const struct version_file *file)
+{
+    Elf64_Ehdr header;
+    elf_copy(file, 0, &header, sizeof header);
+    if (header.e_type != ET_DYN || strcmp(elf_architecture(file).text, elf_host_architecture().text) != 0) return false;
+
+    uint64_t flags = 0;
+    (void)elf_dynamic_value(file, DT_FLAGS_1, 0, &flags);
+    return (flags & DF_1_PIE) == 0;
+}
+
+const char *elf_dynamic_string(const struct version_file *file, int tag, unsigned nth)
+{
+    uint64_t strings, string_offset;
+    if (!elf_dynamic_value(file, DT_STRTAB, 0, &strings)) return NULL;
+    if (!elf_dynamic_value(file, tag, nth, &string_offset)) return NULL;
+
+    return elf_whole_string(file, elf_offset_of(file, strings + string_offset));
+}
+
+bool elf_defined_version(const struct version_file *file, unsigned index, struct elf_name *ret)
+{
+    uint64_t strings, table;
+    if (!elf_dynamic_value(file, DT_STRTAB, 0, &strings)) return false;
+    if (!elf_dynamic_value(file, DT_VERDEF, 0, &table) || index >= DYNAMIC_ENTRIES_MAX) return false;
+
+    /* The definitions are a linked list. */
+    uint64_t at = elf_offset_of(file, table);
+    Elf64_Verdef definition;
+    elf_copy(file, at, &definition, sizeof definition);
+    for (; index > 0; index--) {
+        if (definition.vd_next == 0) return false;
+        at += definition.vd_next;
+        elf_copy(file, at, &definition, sizeof definition);
+    }
+
+    Elf64_Verdaux name;
+    elf_copy(file, at + definition.vd_aux, &name, sizeof name);
+    *ret = elf_string(file, elf_offset_of(file, strings + name.vda_name));
+    return true;
+}
+
+bool elf_needed_library(const struct version_file *file, unsigned index, struct elf_name *ret)
+{
+    const char *name = elf_dynamic_string(file, DT_NEEDED, index);
+    if (name == NULL) return false;
+
+    text_printable(ret->text, sizeof ret->text, name, strnlen(name, sizeof ret->text));
+    return true;
 }
 
 bool elf_needs_preload(const struct version_file *file, struct elf_name *ret)

@@ -5,6 +5,7 @@
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_ELF_FILE_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_ELF_FILE_H
 
+#include <elf.h>
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -21,6 +22,9 @@ void elf_copy(const struct version_file *file, uint64_t at, void *to, size_t byt
 /* The string at an offset in the file. */
 struct elf_name elf_string(const struct version_file *file, uint64_t at);
 
+/* The same without a copy, at any length and unchecked for display. NULL if the string does not end within the file. */
+const char *elf_whole_string(const struct version_file *file, uint64_t at);
+
 /* The CPU architecture, such as "aarch64"; "" if this is not an ELF file. */
 struct elf_name elf_architecture(const struct version_file *file);
 struct elf_name elf_host_architecture(void);
@@ -30,6 +34,15 @@ bool elf_is_foreign(const struct version_file *file);
 
 /* Whether the file ends before its section headers do. It may load all the same. */
 bool elf_is_truncated(const struct version_file *file);
+
+/* Whether this is a shared library for the architecture of the running binary, as opposed to a program or data. */
+bool elf_is_library(const struct version_file *file);
+
+/* The string of the nth entry with this tag in the dynamic segment, such as DT_RUNPATH; NULL if there is none. */
+const char *elf_dynamic_string(const struct version_file *file, int tag, unsigned nth);
+
+/* The name of a symbol version that the file defines, counted from 0. Returns false after the last version. */
+bool elf_defined_version(const struct version_file *file, unsigned index, struct elf_name *ret);
 
 /* The name of a shared library that the file needs, counted from 0. Returns false after the last library. */
 bool elf_needed_library(const struct version_file *file, unsigned index, struct elf_name *ret);

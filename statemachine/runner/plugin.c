@@ -18,6 +18,7 @@
 #include <elf.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <limits.h>
 #include <link.h>
 #include <stdbool.h>
@@ -36,6 +37,7 @@
 #include "lockstep/state.h"
 #include "statemachine/runner/confinement.h"
 #include "statemachine/runner/elf_file.h"
+#include "statemachine/runner/libraries.h"
 #include "statemachine/runner/service_table.h"
 
 enum {
@@ -425,6 +427,39 @@ static const char *load_advice(const struct version_file *file)
     return "link a shared object with all of its libraries, on a distribution that is no newer than this host's";
 }
 
+/* The next step for the user if this host's release of a library is too old for the plugin. */
+static const char *load_version_advice(const char *library, bool is_needed_by_plugin)
+{
+    if (is_needed_by_plugin && fnmatch("libstdc++.so*", library, 0) == 0)
+        return "build it again with this lockstep's `machine build` or lockstep-machine.pc, which link libstdc++ "
+               "statically, or upgrade that library on all nodes";
+    if (is_needed_by_plugin && linkage_is_runtime_library(library))
+        return "build it on this host's distribution or an older one, or upgrade that library on all nodes";
+    return "upgrade that library on all nodes, or build against this host's release of it";
+}
+
+/* Explain why dlopen() has failed. glibc's text is the only record of which library lacks a symbol version. */
+static int load_explain(const struct version_file *file, const char *path, const char *copy, char *why,
+                        size_t why_capacity)
+{
+    /* load_advice() calls dlopen() again, which frees the text of dlerror(). */
+    char error[1024];
+    snprintf(error, sizeof error, "%s", load_error(copy));
+
+    char library[512], version[96], needed_by[512];
+    if (sscanf(error, "%511[^:]: version `%95[^']' not found (required by %511[^)])", library, version, needed_by) != 3)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: cannot be loaded: %s; %s", path, error,
+                         load_advice(file));
+
+    const bool is_needed_by_plugin = strcmp(needed_by, copy) == 0;
+    const struct elf_name newest = libraries_newest_version(library, version);
+    return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                     "plugin %s: cannot be loaded: %s needs %s, but this host's %s has %s; %s", path,
+                     is_needed_by_plugin ? "it" : basename(needed_by), version, library,
+                     newest.text[0] != 0 ? newest.text : "no such version",
+                     load_version_advice(basename(library), is_needed_by_plugin));
+}
+
 /* dlopen() explains neither of these problems. It reports a file for another CPU as missing, and AddressSanitizer
  * terminates a process that loads it late. */
 static int plugin_check_host(const struct version_file *file, const char *path, char *why, size_t why_capacity)
@@ -453,13 +488,7 @@ static int load_copy(const struct version_file *file, const char *path, const ch
                      struct plugin *plugin, char *why, size_t why_capacity)
 {
     void *handle = dlopen(copy, RTLD_NOW | RTLD_LOCAL);
-    if (handle == NULL) {
-        /* load_advice() calls dlopen() again, which frees the text of dlerror(). */
-        char error[512];
-        snprintf(error, sizeof error, "%s", load_error(copy));
-        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: cannot be loaded: %s; %s", path, error,
-                         load_advice(file));
-    }
+    if (handle == NULL) return load_explain(file, path, copy, why, why_capacity);
 
     plugin->handle = handle;
     int rc = read_table(path, handle, &plugin->machine, why, why_capacity);
@@ -531,7 +560,7 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
     (void)dup2(open("/dev/null", O_RDONLY), STDIN_FILENO);
     closefrom(STDERR_FILENO + 1);
 
-    if (confines) ret->error = confinement_enter(ret->why, sizeof ret->why);
+    if (confines) ret->error = confinement_enter_reading(file, NULL, ret->why, sizeof ret->why);
     if (ret->error == 0) ret->error = plugin_load(file, path, NULL, &plugin, ret->why, sizeof ret->why);
     if (ret->error == 0) {
         snprintf(ret->about.name, sizeof ret->about.name, "%s", plugin.machine.name);

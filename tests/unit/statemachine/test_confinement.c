@@ -74,7 +74,7 @@ static void confined_run(int (*attempts)(void), bool hides_landlock)
         if (setenv("PASSWORD", "x", 1) != 0 || setenv("MACHINE_COLOUR", "red", 1) != 0) _exit(1);
         if (dup2(open(key, O_RDWR), STDERR_FILENO) < 0 || (hides_landlock && !landlock_hide())) _exit(1);
         const int rc =
-            is_runner ? confinement_enter_forking(NULL, why, sizeof why) : confinement_enter(why, sizeof why);
+            is_runner ? confinement_enter_forking(NULL, NULL, why, sizeof why) : confinement_enter(why, sizeof why);
         if (rc == 0) *line = attempts();
         exit(42);
     }

@@ -355,7 +355,7 @@ static void run_confined(void)
 
     const pid_t child = fork();
     if (child == 0) {
-        if (confinement_enter_reading(directory, why, sizeof why) != 0) _exit(1);
+        if (confinement_enter_reading(NULL, directory, why, sizeof why) != 0) _exit(1);
         if (confinement_available() == CONFINEMENT_FULL && open(first_table_path(), O_RDWR) >= 0) _exit(2);
         crash_watch(rig.channel.board, &plugin, directory);
         crash_watch_runner(rig.runner);
