@@ -94,7 +94,7 @@ def cpp_symbols():
     """The names in the namespace lockstep, and the functions of State."""
     text = "".join(header.read_text() for header in sorted(TREE.glob("sdk/include/lockstep/*.hpp")))
     text = re.sub(r"/\*.*?\*/|^namespace (detail|google\S+)$.*?^\} // namespace \1", "", text, flags=re.M | re.S)
-    for type_name, function in re.findall(r"^(?:class|struct|concept) (\w+)|^\w[\w:<> ]* (\w+)\(", text, re.M):
+    for type_name, function in re.findall(r"^(?:class|struct|concept) (\w+)\b(?!::)|^\w[\w:<> ]* (\w+)\(", text, re.M):
         yield f"c lockstep::{type_name or function}"
 
     state = re.search(r"^class State\n.*?^\};", text, re.M | re.S)[0]
