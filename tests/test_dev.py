@@ -125,6 +125,12 @@ class Dev(FakeHost):
             (code, output.splitlines()[1:]), (2, ["  library  lmdb                 (in Debian: liblmdb-dev)"])
         )
 
+    def test_the_guide_chooses_the_compilers_and_the_archiver_of_the_packages(self):
+        """An older LLVM displaces meson's default archiver, and also breaks GNU ar through its plugin."""
+        guide = re.search(r"`([^`]*CC=clang[^`]*)`", (DEV.parent / "docs/install.md").read_text())[1]
+        rules = re.findall(r"(?m)^export (CC|CXX|AR) = (.*)", (DEV.parent / "tools/dist/debian/rules").read_text())
+        self.assertEqual(guide.split(), ["=".join(variable) for variable in rules])
+
     def options(self, command, **environment):
         self.dev(command, results=[PASSED], **environment)
         return set(re.search(r"meson setup (.*) build\n", self.calls())[1].split())

@@ -20,6 +20,7 @@ bench() {
         done
         die "bench: there is no benchmark '$1'; tests/bench/README.md lists them"
     fi
+    if [ "$cc" = clang-22 ]; then ensure lto; fi
     step "build with link-time optimisation" compile_as_released
     exec tests/bench/run --build build/lto "$@"
 }

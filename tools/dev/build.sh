@@ -82,6 +82,7 @@ compile_tsan() { compile_sanitized build/tsan thread 0 "$@"; }
 
 # The published figures are measured with the optimisation settings of the released archive.
 compile_as_released() {
+    if [ "$cc" = clang-22 ]; then local -x AR=llvm-ar-22; fi # an older LLVM's archiver cannot read its objects
     configure build/lto "$cc" -Dtests=disabled -Ddebug=false -Db_lto=true &&
         ninja -C build/lto -j "$processors" lockstep kv.so
 }
