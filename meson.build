@@ -23,7 +23,7 @@ fs = import('fs')
 compiler_versions = {'gcc': '>=16', 'clang': '>=22'}
 assert(
   cc.version().version_compare(compiler_versions.get(cc.get_id(), '<0')),
-  'lockstep needs GCC 16 or Clang 22; choose one with CC and CXX, such as CC=clang-22 CXX=clang++-22',
+  'lockstep needs GCC 16 or Clang 22; choose one with CC and CXX, such as CC=clang-22 CXX=clang++-22 AR=llvm-ar-22',
 )
 
 # The options c_std and cpp_std of Debian 12's meson do not know these standards, yet it recommends them over -std.
@@ -186,11 +186,21 @@ foreach name, machine : machines
   set_variable('machine_' + name.underscorify(), module)
 endforeach
 
+# GCC 16 has a newer libstdc++ than the distributions on which the installation may run.
+transcode_link_args = []
+if cc.get_id() == 'gcc' and get_option('b_sanitize') == 'none'
+  transcode_link_args += ['-static-libstdc++', '-Wl,--exclude-libs,libstdc++.a,--gc-sections']
+  if meson.get_compiler('cpp').get_linker_id() == 'ld.bfd'
+    transcode_link_args += '-T' + meson.current_source_dir() / 'sdk/strip_libstdcxx.ld'
+  endif
+endif
+
 # The binary loads this module on the first JSON call (proto/transcode.h), from its own directory or the installed one.
 transcode_module = shared_module(
   'lockstep-transcode',
   name_prefix: '',
   link_whole: lib_transcode,
+  link_args: transcode_link_args,
   dependencies: dep_protobuf,
   install: true,
   install_dir: transcode_directory,

@@ -70,6 +70,9 @@ prints_a_path() {
     path=$("$@") && [ -e "$path" ]
 }
 
+# Prepare each line for a response file, in which a backslash protects any character.
+quote_arguments() { sed 's/[^A-Za-z0-9/]/\\&/g'; }
+
 check_native_tools() {
     if uses typescript; then check_typescript_tools; fi
     if uses cxx; then need g++ c++ --version; fi
@@ -291,13 +294,43 @@ compile_native_rust() {
 }
 compile_native_archive() {
     ar t "$1" >/dev/null || refuse "$1 is not a static library; create it with: ar rcs $1 OBJECT..."
-    # The path goes into a response file, in which a backslash protects any character.
-    realpath -- "$1" | sed 's/[^A-Za-z0-9/]/\\&/g' >>"$work/archives"
+    realpath -- "$1" | quote_arguments >>"$work/archives"
     if nm -u "$1" 2>/dev/null | grep -Eq ' (_Z|__gxx_|__cxa_guard)'; then languages="$languages cxx"; fi
 }
 compile_native_proto() { :; }
 
 # ---- link_MODE ----
+
+# Print the arguments with which the plugin carries the parts of the compiler's runtime that it uses, because a node's
+# libstdc++ and libgcc_s may be older. The unwinder stays shared, so that exceptions can cross libraries.
+list_cxx_runtime_arguments() {
+    # A sanitizer's runtime intercepts calls of the shared libstdc++. Some distributions package the static one apart.
+    case $flags in *-fsanitize=* | *-stdlib=libc++*) return 0 ;; esac
+    prints_a_path c++ $flags -print-file-name=libstdc++.a || return 0
+    echo -static-libstdc++ -lgcc -Wl,--gc-sections
+
+    # libstdc++ now defines these symbols, or uses them itself. `machine check` must still see the state machine's uses.
+    hidden='secure_getenv|fputs|fwrite|fprintf|_ZSt4cout|_ZSt4cerr|_ZNSt13random_device.*'
+    { nm -u "$work"/*.o && xargs -r nm -u <"$work/archives"; } 2>/dev/null |
+        sed -En "s/^ *U ($hidden)\$/-Wl,--defsym=lockstep_uses_\1=0/p" | sort -u
+
+    if c++ $flags -Wl,--version 2>/dev/null | grep -q '^GNU ld'; then
+        printf '%s\n' "-T$work/sdk/strip_libstdcxx.ld" | quote_arguments
+    fi
+}
+
+# Such a library must share one libstdc++ with the plugin, or their error codes would never compare equal. libprotobuf
+# has no such interface, and also exports some templates of the standard library.
+calls_shared_cxx_library() {
+    nm -Du "$work/machine.so" | grep ' U _Z' | grep -Eqv '6google8protobuf|4absl| _Z(T[VIS])?N?K?St'
+}
+
+# Within a group, the order of the static libraries does not matter.
+link_objects() {
+    $linker -shared $bind_locally "$work"/*.o -o "$work/machine.so" \
+        -Wl,--start-group "@$work/archives" "$work/sdk/liblockstep-machine.a" -Wl,--end-group \
+        -Wl,--as-needed $flags $libraries "$@" -lm
+}
 
 link_native() {
     if nm "$work"/*.o | grep -q ' U lockstep_entities_load$'; then
@@ -310,12 +343,12 @@ link_native() {
     if uses protobuf_c; then libraries=-lprotobuf-c; else libraries=; fi
     if uses protobuf_cxx; then libraries="$libraries -lprotobuf"; fi
 
-    # Within a group, the order of the static libraries does not matter.
-    touch "$work/archives"
+    touch "$work/archives" "$work/runtime"
     if uses sql; then add_sql_library; fi
-    $linker -shared $bind_locally "$work"/*.o -o "$work/machine.so" \
-        -Wl,--start-group "@$work/archives" "$work/sdk/liblockstep-machine.a" -Wl,--end-group \
-        -Wl,--as-needed $flags $libraries -lm
+    if uses cxx; then list_cxx_runtime_arguments >"$work/runtime"; fi
+    link_objects "@$work/runtime"
+
+    if [ -s "$work/runtime" ] && calls_shared_cxx_library; then link_objects; fi
 }
 
 # ---- a Cargo project ----

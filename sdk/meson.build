@@ -28,6 +28,10 @@ if get_option('b_sanitize') == 'none'
   machine_link_args += '-Wl,--no-undefined'
 endif
 
+# A plugin in C++ carries the parts of its compiler's runtime that it uses, because a node's libstdc++ and libgcc_s may
+# be older. Clang would warn that a plugin in C has no use for that.
+machine_link_args += ['-static-libstdc++', '-lgcc', '-Wl,--gc-sections', '-Wno-unused-command-line-argument']
+
 # With -Dpkgconfig.relocatable=true, the installed .pc files find the prefix from their own location.
 import('pkgconfig').generate(
   lib_machine,

@@ -46,13 +46,14 @@ kit_sources = [
   ),
 ]
 
+build_scripts = files('../../sdk/build.sh', '../../sdk/strip_libstdcxx.ld')
 embed = find_program('embed.sh')
 foreach name, embedded : {
   'templates': [template_files, extension_template_files],
   'channels': channel_files,
   'crate': crate_files,
   'package': extension_package_files,
-  'build_files': [machine_headers, files('../../sdk/build.sh'), lib_machine, extension_build_files],
+  'build_files': [machine_headers, build_scripts, lib_machine, extension_build_files],
 }
   kit_sources += custom_target(
     output: f'embedded_@name@.c',

@@ -23,6 +23,7 @@ enum hazard {
     HAZARD_DESCRIPTORS,
     HAZARD_REPLACED,
     HAZARD_BORROWED,
+    HAZARD_TWO_RUNTIMES,
     HAZARD_UNBOUND,
     HAZARD_LIBRARY,
     HAZARD_OUTPUT,
@@ -57,6 +58,8 @@ static const struct {
                             "make them with protoc --include_imports", ""},
     [HAZARD_REPLACED] = {"replaced", true, LINKAGE_REPLACED_TEXT, LINKAGE_BIND_ADVICE, ""},
     [HAZARD_BORROWED] = {"borrowed", true, LINKAGE_BORROWED_TEXT, LINKAGE_BORROWED_ADVICE, ""},
+    [HAZARD_TWO_RUNTIMES] = {"libstdc++", true, "calls a shared C++ library, but has a libstdc++ of its own",
+                             "link that library statically, or add -l:libstdc++.so.6", ""},
     [HAZARD_UNBOUND] = {"unbound", false, LINKAGE_UNBOUND_TEXT, LINKAGE_BIND_ADVICE, ""},
     [HAZARD_LIBRARY] = {"library", false, "needs a shared library, which is outside the file's version",
                         "install the same release of that library on all nodes", ""},
@@ -76,6 +79,8 @@ static const struct {
 };
 static_assert(sizeof hazards / sizeof hazards[0] == HAZARDS, "each hazard has a row");
 
+#define LIBSTDCXX_MARK "terminate called without an active exception"
+
 /* A language's runtime has suspicious symbols of its own. They say nothing about the state machine, so they are left
  * out. */
 static const struct {
@@ -83,15 +88,21 @@ static const struct {
     const char *mark;                  /* a text that each file with the runtime contains, even if it is stripped */
     const char *functions, *variables; /* the runtime's own */
     const char *text, *advice;         /* the uses that no symbol shows any more; NULL = the runtime allows none */
+    const char *files;                 /* its source files whose variables have ordinary names; may be NULL */
 } runtimes[] = {
     {"rust", "run with `RUST_BACKTRACE=1` environment variable", "clock_gettime getenv gettid open64 stat64 read write",
      "*3std* *4core* *6memchr* *10std_detect* _rust_* *14lockstep_state6panics*",
      "has Rust's standard library, whose symbols hide any use of a clock, the environment, files or output",
-     "'lockstep machine test' finds only the clock"},
+     "'lockstep machine test' finds only the clock", NULL},
     {"go", "\xff Go buildinf:", "nanosleep pthread_create fprintf vfprintf fwrite", "*",
      "has Go's runtime, so no symbol shows what its Go code uses",
-     "'lockstep machine test' finds the order of a map, but can miss a clock, goroutines, the environment and files"},
-    {"typescript", "globalThis.lockstep = ", "clock_gettime fwrite __fprintf_chk", "*", NULL, NULL},
+     "'lockstep machine test' finds the order of a map, but can miss a clock, goroutines, the environment and files",
+     NULL},
+    {"typescript", "globalThis.lockstep = ", "clock_gettime fwrite __fprintf_chk", "*", NULL, NULL, NULL},
+    {"libstdc++", LIBSTDCXX_MARK, "secure_getenv fputs fwrite fprintf",
+     "_ZSt* _ZNS[tsb]* _ZZSt* _ZZNSt* _ZZNKSt* _Z*N9__gnu_cxx* _Z*N10__cxxabiv1* _Z*N14__gnu_internal*", NULL, NULL,
+     "atexit_thread.* cxx11-ios_failure.* eh_alloc.* eh_globals.* floating_from_chars.* future.* ios_errcat.* locale.* "
+     "locale_init.* new_handler.* system_error.*"},
 };
 enum { RUNTIMES = sizeof runtimes / sizeof runtimes[0] };
 
@@ -99,11 +110,14 @@ enum { RUNTIMES = sizeof runtimes / sizeof runtimes[0] };
 #define COMPILER_VARIABLES "completed.* __* DW.ref.* _ZStL8__ioinit _ZGV* *_2eproto* *_default_instance_*"
 /* Only a sandbox has this symbol, and its other symbols are lockstep's own. */
 #define SANDBOX_SYMBOL "lockstep_sandbox"
+/* `machine build` defines a symbol with this prefix for each import that libstdc++ would otherwise hide. */
+#define USE_PREFIX "lockstep_uses_"
 
 struct lint {
     const char *allowed;                       /* patterns of symbols that are not reported; NULL = none */
     char symbols[HAZARDS][LINT_SYMBOLS_BYTES]; /* "" = no diagnostic */
     bool has_runtime[RUNTIMES];
+    bool has_own_libstdcxx;
     bool is_sandboxed;
 };
 
@@ -134,6 +148,13 @@ static bool symbol_is_of_runtime(const struct lint *lint, const char *symbol, bo
     return false;
 }
 
+static bool symbol_file_is_of_runtime(const struct lint *lint, const char *file)
+{
+    for (size_t i = 0; i < RUNTIMES; i++)
+        if (lint->has_runtime[i] && runtimes[i].files != NULL && symbol_is_among(file, runtimes[i].files)) return true;
+    return false;
+}
+
 static void lint_add(struct lint *lint, enum hazard hazard, const char *symbol)
 {
     char *list = lint->symbols[hazard];
@@ -143,6 +164,12 @@ static void lint_add(struct lint *lint, enum hazard hazard, const char *symbol)
 static void lint_add_symbol(struct lint *lint, enum hazard hazard, const char *symbol)
 {
     if (lint->allowed == NULL || !symbol_is_among(symbol, lint->allowed)) lint_add(lint, hazard, symbol);
+}
+
+static void lint_add_import(struct lint *lint, const char *symbol)
+{
+    for (enum hazard hazard = 0; hazard < HAZARDS; hazard++)
+        if (symbol_is_among(symbol, hazards[hazard].functions)) lint_add_symbol(lint, hazard, symbol);
 }
 
 /* A shared library can change while the plugin's SHA-256 stays the same. Language runtimes are not reported,
@@ -161,6 +188,16 @@ static void lint_add_libraries(struct lint *lint, const struct version_file *fil
         if (!is_runtime && !symbol_is_among(library.text, named_by_release))
             lint_add(lint, HAZARD_LIBRARY, library.text);
     }
+}
+
+/* Two copies of libstdc++ have their own error categories and counts of uncaught exceptions. libprotobuf's interface
+ * uses neither, and that library also exports some templates of the standard library. */
+static void lint_add_cxx_import(struct lint *lint, const char *symbol)
+{
+    static const char harmless[] = "*6google8protobuf* *4absl* _ZSt* _ZNSt* _ZNKSt* _ZT[VIS]St* _ZT[VIS]NSt*";
+
+    if (lint->has_own_libstdcxx && symbol_is_among(symbol, "_Z*") && !symbol_is_among(symbol, harmless))
+        lint_add_symbol(lint, HAZARD_TWO_RUNTIMES, symbol);
 }
 
 static void lint_add_linkage(struct lint *lint, const struct linkage *linkage)
@@ -212,21 +249,28 @@ static bool elf_is_variable(const struct version_file *file, const Elf64_Sym *sy
 static void lint_read_symbols(struct lint *lint, const struct version_file *file, Elf64_Shdr table)
 {
     Elf64_Sym symbol;
+    bool is_in_runtime_file = false;
+
     for (uint64_t at = 0; at < table.sh_size && at < file->count; at += sizeof symbol) {
         elf_copy(file, table.sh_offset + at, &symbol, sizeof symbol);
         struct elf_name name = elf_name_at(file, table.sh_link, symbol.st_name);
         lint->is_sandboxed |= symbol_is_among(name.text, SANDBOX_SYMBOL);
 
-        /* Static variables appear only in the full symbol table. */
+        /* Static variables appear only in the full symbol table, after the name of their source file. */
+        if (ELF64_ST_TYPE(symbol.st_info) == STT_FILE) is_in_runtime_file = symbol_file_is_of_runtime(lint, name.text);
+        if (is_in_runtime_file && ELF64_ST_BIND(symbol.st_info) == STB_LOCAL) continue;
+
         const bool is_variable = table.sh_type == SHT_SYMTAB && elf_is_variable(file, &symbol);
         if (is_variable && !symbol_is_among(name.text, COMPILER_VARIABLES) &&
             !symbol_is_of_runtime(lint, name.text, true))
             lint_add_symbol(lint, HAZARD_STATICS, name.text);
 
-        const bool is_imported = table.sh_type == SHT_DYNSYM && symbol.st_shndx == SHN_UNDEF;
-        if (!is_imported || symbol_is_of_runtime(lint, name.text, false)) continue;
-        for (enum hazard hazard = 0; hazard < HAZARDS; hazard++)
-            if (symbol_is_among(name.text, hazards[hazard].functions)) lint_add_symbol(lint, hazard, name.text);
+        if (table.sh_type != SHT_DYNSYM) continue;
+        if (symbol.st_shndx == SHN_UNDEF && !symbol_is_of_runtime(lint, name.text, false))
+            lint_add_import(lint, name.text);
+        if (symbol.st_shndx == SHN_UNDEF && ELF64_ST_BIND(symbol.st_info) == STB_GLOBAL)
+            lint_add_cxx_import(lint, name.text);
+        if (symbol_is_among(name.text, USE_PREFIX "*")) lint_add_import(lint, name.text + strlen(USE_PREFIX));
     }
 }
 
@@ -237,6 +281,7 @@ static struct lint lint_file(const struct version_file *file, const struct linka
     struct lint lint = {.allowed = allowed};
     for (size_t i = 0; i < RUNTIMES; i++)
         lint.has_runtime[i] = memmem(file->bytes, file->count, runtimes[i].mark, strlen(runtimes[i].mark)) != NULL;
+    lint.has_own_libstdcxx = memmem(file->bytes, file->count, LIBSTDCXX_MARK, strlen(LIBSTDCXX_MARK)) != NULL;
 
     for (uint32_t i = 0; i < elf_head(file).e_shnum; i++) {
         Elf64_Shdr section = elf_section(file, i);

@@ -74,7 +74,7 @@ static struct frame frame_parse(uint32_t offset, struct slice function, struct s
  * standard libraries and lockstep's headers and crate do, so they are excluded by name. */
 static bool frame_is_authors(const struct frame *frame)
 {
-    static const char *const foreign_paths[] = {"/include/c++/", "/rustc", "lockstep/state.hpp",
+    static const char *const foreign_paths[] = {"/include/c++/", "/libstdc++-v3/", "/rustc", "lockstep/state.hpp",
                                                 "lockstep/exception.hpp"};
     for (size_t i = 0; i < sizeof foreign_paths / sizeof foreign_paths[0]; i++)
         if (strstr(frame->file, foreign_paths[i]) != NULL) return false;

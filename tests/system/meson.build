@@ -75,6 +75,7 @@ system_tests = {
   'grpc_without_quorum': ['grpc', 'WithoutQuorum'],
   'guarantees': ['guarantees'],
   'harness': ['harness'],
+  'host_libraries': ['host_libraries', 'CompilerRuntime', 'LibrariesElsewhere'],
   'hostile': ['hostile'],
   'hosts': ['hosts'],
   'http_clients': ['http_clients'],

@@ -130,13 +130,12 @@ class Archive(unittest.TestCase):
 
         self.in_bare_root("lockstep-sim --machine ./bank.so --seeds 1")
 
-    def test_a_cpp_plugin_gets_the_standard_library_of_its_own_compiler(self):
+    def test_a_cpp_plugin_needs_no_standard_library_on_the_host(self):
         shutil.copy(settings.SOURCE / "examples/bank/bank.cpp", self.home)
         self.on_host("lockstep machine build bank.cpp")
 
-        trace = self.on_host("echo open alice | LD_DEBUG=libs lockstep machine run bank.so 2>&1")
-
-        self.assertRegex(trace, r"calling init: (/usr)?/lib\S*/libstdc\+\+")
+        self.assertNotIn("libstdc++", self.on_host("readelf --dynamic bank.so"))
+        self.on_host("echo open alice | lockstep machine run bank.so")
 
     def test_sql_needs_no_sqlite_on_the_host(self):
         self.on_host("lockstep machine new holds --sql; lockstep machine build holds.c")

@@ -6,7 +6,8 @@ The paragraph before a block of code names its file last, and says what to do wi
     "Append"             it goes to the end
     "above `NAME`"       it goes before the line that defines NAME
 A diff has one hunk for each paragraph of its block. A paragraph with "Ctrl-C" stops all that runs in other terminals.
-The test has a network of its own, so the commands keep their ports. Each host of the last page is a further namespace.
+The test has a network of its own, so the commands keep their ports. Each host of the last page is a further namespace,
+which has only the distribution's libstdc++.
 
 The page of another language has sections with the tutorial's headings. Such a section replaces the C++ in the
 tutorial's section, and follows that section if it has no C++.
@@ -23,7 +24,7 @@ import shutil
 import signal
 import urllib.request
 
-from harness import network, process, rust, settings
+from harness import network, process, rust, settings, stock_host
 from harness.case import Case, main, say
 from harness.waiting import until
 
@@ -132,7 +133,8 @@ class Reader(Case):
             return {"environment": self.environment, "directory": self.project}
 
         home = pathlib.Path(self.directory, host)
-        return {"environment": self.node_environment, "directory": home, "prefix": self.network.prefix(host)}
+        prefix = [*self.network.prefix(host), *stock_host.prefix()]
+        return {"environment": self.node_environment, "directory": home, "prefix": prefix}
 
     def run_step(self, host, command, comment, shown):
         say(f"{host}$ {command}")

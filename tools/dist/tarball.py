@@ -221,7 +221,7 @@ def bundle_libraries(root):
             pending.append(private / name)
         bundled |= needed
 
-        # Unlike RPATH, a RUNPATH does not apply to plugins. So a C++ plugin gets the host's libstdc++.
+        # Unlike RPATH, a RUNPATH does not apply to plugins. So a plugin gets the host's libraries.
         run(patchelf, "--remove-rpath", file)
         if needed:
             run(patchelf, "--set-rpath", "$ORIGIN" / private.relative_to(file.parent), file)
