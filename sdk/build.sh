@@ -22,6 +22,8 @@ shared='-O2 -fPIC -fvisibility=hidden -ffp-contract=off'
 bind_locally=-Wl,-Bsymbolic,--exclude-libs,ALL
 # `machine test` hides the output of the state machine, so a sanitizer's finding must be fatal.
 case $flags in *-fsanitize=*) shared="$shared -fno-sanitize-recover=all" ;; esac
+# This check of C++ objects makes a system call that a confined process may not make.
+case $flags in *-fsanitize=*undefined*) flags="$flags -fno-sanitize=vptr" ;; esac
 # C++ already rejects these mistakes, such as a handler with the wrong signature.
 strict_c='-Werror=incompatible-pointer-types -Werror=int-conversion -Werror=implicit-function-declaration'
 

@@ -191,10 +191,12 @@ static void lint_add_libraries(struct lint *lint, const struct version_file *fil
 }
 
 /* Two copies of libstdc++ have their own error categories and counts of uncaught exceptions. libprotobuf's interface
- * uses neither, and that library also exports some templates of the standard library. */
+ * uses neither, and that library also exports some templates of the standard library. A sanitizer supplies the
+ * operators new and delete. */
 static void lint_add_cxx_import(struct lint *lint, const char *symbol)
 {
-    static const char harmless[] = "*6google8protobuf* *4absl* _ZSt* _ZNSt* _ZNKSt* _ZT[VIS]St* _ZT[VIS]NSt*";
+    static const char harmless[] =
+        "*6google8protobuf* *4absl* _ZSt* _ZNSt* _ZNKSt* _ZT[VIS]St* _ZT[VIS]NSt* _Zn[wa]* _Zd[la]*";
 
     if (lint->has_own_libstdcxx && symbol_is_among(symbol, "_Z*") && !symbol_is_among(symbol, harmless))
         lint_add_symbol(lint, HAZARD_TWO_RUNTIMES, symbol);

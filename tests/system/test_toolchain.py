@@ -264,6 +264,17 @@ class Sanitizers(ToolchainCase):
         self.shell("lockstep machine new hall")
         self.shell(code_blocks(GUIDE, "sh")[1])
 
+    def test_a_correct_cpp_plugin_passes_with_either_kind_of_build(self):
+        body = 'std::ostringstream text; text << 42; return lockstep_printf(state, "%s", text.str().c_str());'
+        self.write("hall.cpp", managed(body, "#include <sstream>"))
+        flags = "-fsanitize=address,undefined"
+        self.shell(f"lockstep machine build hall.cpp --flags '-O0 {flags}'")
+        self.shell(f"c++ {flags} -fno-sanitize=vptr hall.cpp {LINK_BY_PKG_CONFIG} -o by-pkg-config.so")
+
+        for plugin in ("hall.so", "by-pkg-config.so"):
+            self.assertEqual(self.reply(plugin), "42")
+            self.shell(f"lockstep machine check {plugin}")
+
     def test_a_finding_fails_the_test_and_run_shows_the_report(self):
         for sanitizer, mistake, report in [
             ("address", "volatile char *volatile bytes = malloc(1); bytes[1] = 0;", "heap-buffer-overflow"),
