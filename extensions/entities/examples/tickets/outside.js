@@ -11,7 +11,11 @@ export const bank = {
     if (card.endsWith('0002')) return { why: 'the bank has declined this card' };
 
     // A repeated key charges nothing, and returns the first payment.
-    if (!this.payments.has(idempotencyKey)) this.payments.set(idempotencyKey, { payment: randomInt(1e5, 1e6), cents });
+    if (!this.payments.has(idempotencyKey)) {
+      const payment = randomInt(1e5, 1e6);
+      this.payments.set(idempotencyKey, { payment, cents });
+      console.log(`The bank has charged €${(cents / 100).toFixed(2)} as payment ${payment}.`);
+    }
     return this.payments.get(idempotencyKey);
   },
 };

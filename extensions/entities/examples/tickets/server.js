@@ -6,10 +6,12 @@ import { json } from 'node:stream/consumers';
 import { Client, Invalid, OutcomeUnknown, Refused, Unavailable } from 'lockstep-client';
 
 const BODY_BYTES_MAX = 1000;
+const VISITORS_MAX = 100; // of one browser
 
 const endpoints = (process.env.LOCKSTEP_ENDPOINTS ?? '127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403').split(',');
 const client = new Client(endpoints);
 const page = readFileSync(new URL('page.html', import.meta.url));
+const streamScript = readFileSync(new URL('stream.js', import.meta.url));
 
 // Reserves, pays or cancels. The reply may depend on a ticket, the bank or a leader election; ask() waits for them all.
 async function tellCart(request, visitor, message) {
@@ -27,8 +29,12 @@ async function tellCart(request, visitor, message) {
   return answer;
 }
 
-// Server-sent events: all seats and the visitor's cart as they are now, and then each change.
-async function sendEvents(response, visitor) {
+// Server-sent events: all seats and the visitors' carts as they are now, and then each change. All tabs of a browser
+// share one stream.
+async function sendEvents(response, visitors) {
+  if (visitors.length > VISITORS_MAX) throw new Invalid(`a stream has at most ${VISITORS_MAX} visitors`);
+  if (!visitors.every((visitor) => /^\w{1,32}$/.test(visitor))) throw new Invalid("a visitor's name is not valid");
+
   const disconnected = new AbortController();
   const { signal } = disconnected;
   response.on('close', () => disconnected.abort());
@@ -38,8 +44,9 @@ async function sendEvents(response, visitor) {
   const send = (event, data) =>
     new Promise((sent) => response.write(`event: ${event}\ndata: ${toJson(data)}\n\n`, sent));
 
-  const sendSeat = ({ key, phase, record }) =>
-    send('seat', { seat: key, phase, cents: record.cents, token: record.token, isMine: record.visitor === visitor });
+  // A visitor's name gives access to the cart, so other browsers must not learn it.
+  const sendSeat = ({ key, phase, record: { cents, token, visitor } }) =>
+    send('seat', { seat: key, phase, cents, token, holder: visitors.includes(visitor) ? visitor : null });
 
   async function sendSeats() {
     // Open the watch before listing, so that no change is missed in between.
@@ -48,16 +55,16 @@ async function sendEvents(response, visitor) {
     for await (const ticket of changes) await sendSeat(ticket);
   }
 
-  async function sendCart() {
+  async function sendCart(visitor) {
     // A watch of a single entity begins with its current state.
     const changes = await client.watch(`cart/${visitor}`, { signal });
     for await (const { phase, record, timerNs } of changes) {
       const leftMs = timerNs && Number(timerNs / 1_000_000n) - Date.now();
-      await send('cart', { phase, items: record.items, leftMs });
+      await send('cart', { ...record, visitor, phase, leftMs });
     }
   }
 
-  await Promise.all([sendSeats(), sendCart()]);
+  await Promise.all([sendSeats(), ...visitors.map(sendCart)]);
 }
 
 async function fetchStatus(endpoint) {
@@ -82,7 +89,7 @@ const toJson = (value) => JSON.stringify(value, (_, item) => (typeof item === 'b
 const reply = (response, status, value) =>
   response.writeHead(status, { 'content-type': 'application/json' }).end(toJson(value));
 
-// The page retries after 503 and 504.
+// After a status of 500 or more, the page does not know the outcome, and retries.
 const statuses = new Map([
   [Invalid, 400],
   [Refused, 409],
@@ -91,15 +98,18 @@ const statuses = new Map([
 ]);
 
 async function route(request, response) {
-  const [, visitor, action] = request.url.match(/^\/carts\/(\w{1,32})\/(events|reserve|pay|cancel)$/) ?? [];
+  const [path, query] = request.url.split('?');
+  const [, visitor, action] = path.match(/^\/carts\/(\w{1,32})\/(reserve|pay|cancel)$/) ?? [];
 
-  switch (`${request.method} ${action ?? request.url}`) {
+  switch (`${request.method} ${action ?? path}`) {
     case 'GET /':
       return response.setHeader('content-type', 'text/html; charset=utf-8').end(page);
+    case 'GET /stream.js':
+      return response.setHeader('content-type', 'text/javascript').end(streamScript);
     case 'GET /cluster':
       return reply(response, 200, await describeCluster());
-    case 'GET events':
-      return sendEvents(response, visitor);
+    case 'GET /events':
+      return sendEvents(response, new URLSearchParams(query).getAll('visitor'));
     case 'POST reserve':
     case 'POST pay':
     case 'POST cancel':

@@ -8,29 +8,31 @@
 #include <string.h>
 
 enum { CART_SEATS_MAX = 4, WAITERS_MAX = 100, PRICE_CENTS_MAX = 1000000 };
-enum { TAKEN = 1, NO_SUCH_SEAT, CART_IS_FULL, DECLINED, NOT_THE_HOLDER, TOO_MANY_WAITERS, INVALID };
+enum { TAKEN = 1, NO_SUCH_SEAT, CART_IS_FULL, DECLINED, NOT_THE_HOLDER, TOO_MANY_WAITERS, INVALID, CART_HAS_CHANGED };
 
 /* clang-format off */
-/* The records of the entities. `reply` is the number of a deferred reply. */
+/* The records of the entities. `reply` is the number of a deferred reply. A cart's `revision` grows whenever its items
+ * change. Its `outcome` is paid, declined, cancelled or expired, and lasts until the visitor's next step. */
 struct ticket { uint32_t cents, hold_seconds; uint64_t token; char visitor[40]; };
 struct item   { char seat[8]; uint32_t cents; };
-struct cart   { uint64_t reply; LOCKSTEP_LIST(struct item, CART_SEATS_MAX) items; };
+struct cart   { uint64_t reply, payment; uint32_t revision; char outcome[12], why[80];
+                LOCKSTEP_LIST(struct item, CART_SEATS_MAX) items; };
 struct waiter { uint64_t reply, until_ns; };
 struct lock   { uint64_t token; LOCKSTEP_LIST(struct waiter, WAITERS_MAX) waiters; };
 LOCKSTEP_LAYOUT(ticket, cents, hold_seconds, token, visitor);
 LOCKSTEP_LAYOUT(item, seat, cents);
-LOCKSTEP_LAYOUT(cart, reply, STRUCT_LIST(items, item));
+LOCKSTEP_LAYOUT(cart, reply, payment, revision, outcome, why, STRUCT_LIST(items, item));
 LOCKSTEP_LAYOUT(waiter, reply, until_ns);
 LOCKSTEP_LAYOUT(lock, token, STRUCT_LIST(waiters, waiter));
 
 /* Messages from clients, and their answers. */
-struct stock   { uint32_t cents, hold_seconds; };  LOCKSTEP_LAYOUT(stock, REQUIRED(cents), REQUIRED(hold_seconds));
-struct reserve { char seat[8]; };                  LOCKSTEP_LAYOUT(reserve, REQUIRED(seat));
-struct pay     { char card[24]; };                 LOCKSTEP_LAYOUT(pay, REQUIRED(card));
-struct release { uint64_t token; };                LOCKSTEP_LAYOUT(release, REQUIRED(token));
-struct bill    { uint32_t tickets, cents; };       LOCKSTEP_LAYOUT(bill, tickets, cents);
-struct receipt { uint64_t payment; };              LOCKSTEP_LAYOUT(receipt, payment);
-struct grant   { uint64_t token; };                LOCKSTEP_LAYOUT(grant, token);
+struct stock   { uint32_t cents, hold_seconds; };      LOCKSTEP_LAYOUT(stock, REQUIRED(cents), REQUIRED(hold_seconds));
+struct reserve { char seat[8]; };                      LOCKSTEP_LAYOUT(reserve, REQUIRED(seat));
+struct pay     { char card[24]; uint32_t revision; };  LOCKSTEP_LAYOUT(pay, REQUIRED(card), revision);
+struct release { uint64_t token; };                    LOCKSTEP_LAYOUT(release, REQUIRED(token));
+struct bill    { uint32_t tickets, cents; };           LOCKSTEP_LAYOUT(bill, tickets, cents);
+struct receipt { uint64_t payment; };                  LOCKSTEP_LAYOUT(receipt, payment);
+struct grant   { uint64_t token; };                    LOCKSTEP_LAYOUT(grant, token);
 LOCKSTEP_LAYOUT_EMPTY(cancel);
 LOCKSTEP_LAYOUT_EMPTY(total);
 LOCKSTEP_LAYOUT_EMPTY(acquire);
@@ -147,6 +149,13 @@ static int cart_total(struct lockstep_turn *turn, void *record, const void *mess
     return 0;
 }
 
+/* A visitor can miss a reply or a change, so the record itself says how the last step has ended. */
+static void cart_set_outcome(struct cart *cart, const char *outcome, const char *why)
+{
+    strcpy(cart->outcome, outcome);
+    strcpy(cart->why, why);
+}
+
 /* Only the ticket knows whether it is free. So the cart defers its reply, and sends the reply's number to the
  * ticket, which passes it back. */
 static int cart_reserve(struct lockstep_turn *turn, void *record, const void *message)
@@ -189,6 +198,8 @@ static int cart_held(struct lockstep_turn *turn, void *record, const void *messa
     struct item *item = &cart->items.items[cart->items.count++];
     strcpy(item->seat, turn->sender.text);
     item->cents = held->cents;
+    cart->revision++;
+    cart_set_outcome(cart, "", "");
 
     /* Only the first ticket starts the timer, so adding tickets does not extend a reservation. */
     lockstep_become(turn, HOLDING);
@@ -199,20 +210,28 @@ static int cart_held(struct lockstep_turn *turn, void *record, const void *messa
     return 0;
 }
 
-/* Send each ticket this message, and empty the cart. */
-static int cart_empty(struct lockstep_turn *turn, struct cart *cart, const struct lockstep_layout *message)
+/* Send each ticket this message, and empty the cart. It keeps the number of its latest payment. */
+static int cart_empty(struct lockstep_turn *turn, struct cart *cart, const struct lockstep_layout *message,
+                      const char *outcome)
 {
     for (uint32_t i = 0; i < cart->items.count; i++)
         lockstep_tell(turn, lockstep_address_text("ticket", cart->items.items[i].seat), message, NULL);
 
-    *cart = (struct cart){0};
+    *cart = (struct cart){.payment = cart->payment, .revision = cart->revision + 1};
+    cart_set_outcome(cart, outcome, "");
     return 0;
 }
 
 static int cart_cancel(struct lockstep_turn *turn, void *record, const void *message)
 {
     (void)message;
-    return cart_empty(turn, record, &unhold_layout);
+    return cart_empty(turn, record, &unhold_layout, "cancelled");
+}
+
+static int cart_expire(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)message;
+    return cart_empty(turn, record, &unhold_layout, "expired");
 }
 
 /* The client waits for the worker. The reservation cannot expire meanwhile, because `paying` has no timer. */
@@ -221,10 +240,15 @@ static int cart_pay(struct lockstep_turn *turn, void *record, const void *messag
     struct cart *cart = record;
     const struct pay *pay = message;
 
+    /* A page may be out of date, so it names the revision that the visitor has seen, like If-Match in HTTP. */
+    if (pay->revision != 0 && pay->revision != cart->revision)
+        return lockstep_refuse(turn, CART_HAS_CHANGED, "your cart has changed, so check it and pay again");
+
     struct charge charge = {.cents = cart_bill(cart).cents};
     strcpy(charge.card, pay->card);
     lockstep_turn_job(turn, "payments", &charge_layout, &charge);
 
+    cart_set_outcome(cart, "", "");
     cart->reply = lockstep_defer(turn, LOCKSTEP_HOURS(2));
     return 0;
 }
@@ -232,8 +256,11 @@ static int cart_pay(struct lockstep_turn *turn, void *record, const void *messag
 static int cart_charged(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct cart *cart = record;
-    LOCKSTEP_ANSWER_DEFERRED(turn, cart->reply, receipt, .payment = ((const struct charged *)message)->payment);
-    return cart_empty(turn, cart, &sell_layout);
+    const struct charged *charged = message;
+
+    LOCKSTEP_ANSWER_DEFERRED(turn, cart->reply, receipt, .payment = charged->payment);
+    cart->payment = charged->payment;
+    return cart_empty(turn, cart, &sell_layout, "paid");
 }
 
 /* The visitor gets a minute to try another card. A job that has exhausted its attempts is different, because one of
@@ -245,6 +272,7 @@ static int cart_declined(struct lockstep_turn *turn, void *record, const void *m
 
     lockstep_refuse_deferred(turn, cart->reply, DECLINED, declined->why);
     cart->reply = 0;
+    cart_set_outcome(cart, "declined", declined->why);
     return 0;
 }
 
@@ -256,7 +284,7 @@ static const struct lockstep_rule cart_rules[] = {
     LOCKSTEP_ON_INTERNAL(LOCKSTEP_ANY, held,       cart_held,        LOCKSTEP_SAME),
     LOCKSTEP_ON_RETURN(  LOCKSTEP_ANY, hold,       cart_not_held,    LOCKSTEP_SAME),
     LOCKSTEP_ON(         HOLDING,      cancel,     cart_cancel,      EMPTY),
-    LOCKSTEP_AFTER(LOCKSTEP_MINUTES(1), HOLDING,   cart_cancel,      EMPTY),
+    LOCKSTEP_AFTER(LOCKSTEP_MINUTES(1), HOLDING,   cart_expire,      EMPTY),
     LOCKSTEP_ON_REQUEST( HOLDING,      pay,        cart_pay,         PAYING,        receipt),
     LOCKSTEP_ON_WORKER(  PAYING,       charged,    cart_charged,     EMPTY),
     LOCKSTEP_ON_WORKER(  PAYING,       declined,   cart_declined,    HOLDING),

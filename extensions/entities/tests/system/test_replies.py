@@ -167,6 +167,17 @@ class Kit(KitCase):
         )
         self.assertRegex(out, r"card=2\nrefused \(code 1000\)")
 
+    def test_the_ticket_shop_charges_only_for_the_cart_that_the_visitor_has_seen(self):
+        build(settings.SOURCE / "extensions/entities/examples/tickets/tickets.c", self.file("tickets.so"))
+        out = self.machine(
+            "run tickets.so",
+            lines="".join(
+                f"ticket/{seat} stock cents=5 hold_seconds=600\ncart/ada reserve seat={seat}\n" for seat in "ab"
+            )
+            + "cart/ada pay card=1 revision=1\n",
+        )
+        self.assertRegex(out, r"revision=1\nrefused \(code 8\)")
+
 
 if __name__ == "__main__":
     main()
