@@ -14,6 +14,25 @@ test('a series that collides in its third week books nothing', () => {
   assert.equal(rooms.rows('bookings').length, 1);
 });
 
+test('a repeated booking is told apart from a collision', () => {
+  const rooms = new Simulation(machine);
+  rooms.command('book', { ...meeting, weeks: 2 });
+
+  assert.throws(() => rooms.command('book', { ...meeting, weeks: 2 }), /you have this booking already/);
+  for (const change of [{ user: 'bob' }, { minutes: 30 }, { weeks: 3 }])
+    assert.throws(() => rooms.command('book', { ...meeting, ...change }), /ada has Oak in week 1/);
+});
+
+test('only its user can cancel a booking, and may do so twice', () => {
+  const rooms = new Simulation(machine);
+  const [{ id }] = rooms.command('book', meeting);
+
+  assert.throws(() => rooms.command('cancel', { id, user: 'bob' }), /not yours/);
+  rooms.command('cancel', { id, user: 'ada' });
+  rooms.command('cancel', { id, user: 'ada' });
+  assert.deepEqual(rooms.rows('bookings'), []);
+});
+
 test('a meeting may begin when another ends', () => {
   const rooms = new Simulation(machine);
   for (const hour of ['09', '10', '08']) rooms.command('book', { ...meeting, from: `2030-01-07T${hour}:00Z` });

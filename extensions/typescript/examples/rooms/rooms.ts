@@ -8,6 +8,7 @@ import * as z from 'zod';
 const MINUTE = 60_000;
 const WEEK = 7 * 24 * 60 * MINUTE;
 const MINUTES_PER_DAY = 24 * 60;
+const ALREADY_BOOKED = 2; // the code by which the page recognizes a repeated request
 
 const Name = z.string().trim().min(1).max(40);
 const Zone = z.enum(moment.tz.names(), 'Unknown time zone');
@@ -39,7 +40,18 @@ function addWeeks(time: Date, weeks: number, zone: string | undefined): Date {
   return moment.tz(time, zone).add(weeks, 'weeks').toDate();
 }
 
-export const book = command(Series, ({ room, user, from: first, minutes, weeks, zone }) => {
+// Whether the user has every meeting of the series, for example after sending the form twice.
+function hasSeries({ room, user, from: first, minutes, weeks, zone }: z.output<typeof Series>): boolean {
+  for (let week = 0; week < weeks; week++) {
+    const from = addWeeks(first, week, zone);
+    const [booking] = bookings.list({ where: { room, from }, limit: 1 });
+    if (booking?.user !== user || booking.to.getTime() !== from.getTime() + minutes * MINUTE) return false;
+  }
+  return true;
+}
+
+export const book = command(Series, (request) => {
+  const { room, user, from: first, minutes, weeks, zone } = request;
   if (first.getTime() + minutes * MINUTE <= Date.now()) refuse('this time is in the past');
 
   const series: Booking[] = [];
@@ -50,7 +62,10 @@ export const book = command(Series, ({ room, user, from: first, minutes, weeks, 
     // Existing bookings never overlap, so it is enough to check the last one that starts before `to`.
     // A command is a transaction: refuse() also rolls back the earlier weeks.
     const [other] = bookings.list({ where: { room }, orderBy: 'from', to, reverse: true, limit: 1 });
-    if (other && other.to > from) refuse(`${other.user} has ${room} in week ${week + 1}`);
+    if (other && other.to > from) {
+      if (week === 0 && hasSeries(request)) refuse('you have this booking already', ALREADY_BOOKED);
+      refuse(`${other.user} has ${room} in week ${week + 1}`);
+    }
 
     const booking = bookings.put({ id: bookings.nextId(), room, user, from, to });
     remind.set(booking.id, from.getTime() - 10 * MINUTE);
@@ -60,8 +75,11 @@ export const book = command(Series, ({ room, user, from: first, minutes, weeks, 
   return series;
 });
 
+// Cancelling twice is no error: the booking is gone, as the user wants.
 export const cancel = command(z.object({ id: z.int(), user: Name }), ({ id, user }) => {
-  if (bookings.get(id)?.user !== user) refuse('you have no such booking');
+  const booking = bookings.get(id);
+  if (!booking) return;
+  if (booking.user !== user) refuse('this booking is not yours');
 
   bookings.delete(id);
   remind.cancel(id);

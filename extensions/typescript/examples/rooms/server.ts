@@ -12,6 +12,7 @@ const BODY_BYTES_MAX = 1000;
 
 const rooms = new Machine<typeof Rooms>(new Client());
 const page = readFileSync(new URL('page.html', import.meta.url));
+const streamScript = readFileSync(new URL('stream.js', import.meta.url));
 
 // Passes the request's body to a command. The state machine validates it.
 async function runCommand(request: IncomingMessage, name: 'book' | 'cancel') {
@@ -55,9 +56,13 @@ const reply = (response: ServerResponse, status: number, value: unknown) =>
   response.writeHead(status, { 'content-type': 'application/json' }).end(JSON.stringify(value ?? {}));
 
 async function route(request: IncomingMessage, response: ServerResponse) {
-  switch (`${request.method} ${request.url}`) {
+  const [path] = request.url!.split('?');
+
+  switch (`${request.method} ${path}`) {
     case 'GET /':
       return response.setHeader('content-type', 'text/html; charset=utf-8').end(page);
+    case 'GET /stream.js':
+      return response.setHeader('content-type', 'text/javascript').end(streamScript);
     case 'GET /events':
       return sendEvents(response);
     case 'POST /book':
@@ -77,7 +82,7 @@ function replyWithError(response: ServerResponse, error: Error) {
     const problems = error.issues.map(({ path, message }) => [...path, message].join(': '));
     return reply(response, 400, { reason: problems.join('; ') });
   }
-  if (error instanceof Refused) return reply(response, 409, { reason: error.reason });
+  if (error instanceof Refused) return reply(response, 409, { code: error.code, reason: error.reason });
 
   const status = error instanceof Invalid ? 400 : 503;
   return reply(response, status, { reason: error.message });

@@ -109,10 +109,18 @@ class Rooms(Case):
             browser.do("fill", "#weeks", weeks)
             browser.do("click", "#book")
 
+        for tab in range(6):  # a browser has only so many connections to one host
+            browser.do("open", f"{self.url}?utm={tab}")
+            see("h2", "Oak")
+            browser.do("switchTab", tab, None)
+
         browser.do("open", self.url)
         browser.do("doubleClick", "#book")
         see("#Oak li", "ada has been reminded$")
         see("#note.good", "^Booked.$")
+        browser.do("activate", "#minutes")  # Enter sends the same form again
+        see("#note.good", "^Booked.$")
+        self.assertEqual(len(browser.do("texts", "#Oak li")), 1)
         book("2020-01-06T09:00", "1")
         see("#note.bad", "in the past")
         book("2099-01-19T09:30", "1")
