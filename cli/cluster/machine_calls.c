@@ -16,10 +16,10 @@ static void machine_calls_print_methods(const Lockstep__V1__Calls *calls)
     static struct table table;
     const size_t shown = MIN(calls->n_methods, TABLE_ROWS_MAX - 1);
 
-    table_begin(&table, "METHOD|KIND|OK|REJECTED|FAULTED|MEAN|TOTAL");
+    table_begin(&table, "METHOD|KIND|OK|REJECTED|EXPIRED|FAULTED|MEAN|TOTAL");
     for (size_t i = 0; i < shown; i++) {
         const Lockstep__V1__MethodCalls *method = calls->methods[i];
-        const uint64_t count = method->ok + method->rejected + method->faulted;
+        const uint64_t count = method->ok + method->rejected - method->rejected_by_node + method->faulted;
         const uint64_t spent_ns = method->spent_us * 1000;
 
         table_row(&table);
@@ -27,6 +27,7 @@ static void machine_calls_print_methods(const Lockstep__V1__Calls *calls)
         table_cell(&table, "%s", method->kind);
         table_cell(&table, "%s", show_count(method->ok));
         table_cell(&table, "%s", show_count(method->rejected));
+        table_cell(&table, "%s", show_count(method->expired));
         table_cell(&table, "%s", show_count(method->faulted));
         table_cell(&table, "%s", show_duration(spent_ns / MAX(count, 1)));
         table_cell(&table, "%s", show_duration(spent_ns));
@@ -55,11 +56,11 @@ static void machine_calls_print_replay(const Lockstep__V1__OverviewResponse *ove
 static void machine_calls_print_call(const Lockstep__V1__OverviewResponse *overview,
                                      const Lockstep__V1__ListedCall *call)
 {
-    const bool is_query = strcmp(call->kind, "query") == 0;
+    const bool is_in_log = call->node[0] == 0;
     printf("%s  %s %s, %s position %" PRIu64, text_write_time(call->time_ms * 1000000, 3).text, call->kind,
-           call->method, is_query ? "after" : "at", call->position);
+           call->method, is_in_log ? "at" : "after", call->position);
     if (call->last_position > call->position) printf(" to %" PRIu64, call->last_position);
-    if (call->node[0] != 0) printf(", on %s", call->node);
+    if (!is_in_log) printf(", on %s", call->node);
     if (call->count > 1) printf(", %s times", show_count(call->count));
     if (call->spent_us > 0) printf(", took %s", show_duration(call->spent_us * 1000));
     printf("\n");
@@ -71,7 +72,7 @@ static void machine_calls_print_call(const Lockstep__V1__OverviewResponse *overv
 
     if (call->replayable)
         machine_calls_print_replay(overview, call->position);
-    else if (!is_query)
+    else if (is_in_log)
         printf("  Only the directory of a running 'lockstep backup follow' can replay it.\n");
 }
 
@@ -118,6 +119,8 @@ const struct command command_machine_calls = {
     .text = "show calls by method, the latest faults, and slow calls",
     .details = "Shows what one node's state machine has run since the node started. Every node runs all commands and "
                "timers, but only its own queries; select a node with --to. The faults are those of all nodes.\n"
+               "REJECTED includes the calls that this node has rejected, for example during an overload. A call has "
+               "EXPIRED if its deadline has passed; if it has run anyway, it also counts by its outcome.\n"
                "A fault is an exception, a crash or a hang, and is listed with its stack trace. A call is slow if it "
                "takes 50 ms or more. The 'lockstep machine replay' line below a call shows the command and the "
                "state before it.\n",

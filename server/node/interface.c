@@ -145,6 +145,11 @@ size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_M
     return child_runs(child) ? metrics_read(child->channel.metrics, ret) : 0;
 }
 
+void node_count_unserved(struct node *node, const struct profile_key *method, enum unserved_cause cause, uint64_t calls)
+{
+    health_count_unserved(&node->health, method, cause, calls);
+}
+
 int node_cluster_init(struct node *node, enum node_init init)
 {
     return membership_cluster_init(&node->membership, init);

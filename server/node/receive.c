@@ -17,7 +17,8 @@ static void receive_from_peer(struct node *node, const struct transport_message 
     case MESSAGE_FETCH: node_donor_request_message(&node->replication, message); break;
     case MESSAGE_FETCH_REPLY: node_fetch_reply_message(&node->replication, message); break;
     case MESSAGE_REPORT: node_report_message(&node->health, message); break;
-    case MESSAGE_FAULT: node_profile_fault_message(&node->health, message); break;
+    case MESSAGE_FAULT:
+    case MESSAGE_REHEARSAL_FAULT: node_profile_fault_message(&node->health, message); break;
     default: lk_assert(false); /* receive_dispatch() has rejected unknown types */
     }
 }
@@ -62,6 +63,7 @@ static const struct message_rule {
     [MESSAGE_FETCH_REPLY] = {.is_known = true, .while_starting = true, .from_provisional = true},
     [MESSAGE_REPORT] = {.is_known = true, .while_starting = true},
     [MESSAGE_FAULT] = {.is_known = true},
+    [MESSAGE_REHEARSAL_FAULT] = {.is_known = true},
 };
 static_assert(sizeof rules / sizeof rules[0] == MESSAGE_TYPES, "every type of message needs a row");
 

@@ -458,7 +458,8 @@ uint32_t runner_profile_row_of_reader(struct runner *runner, const struct channe
 void runner_profile_merge(struct runner *runner, uint32_t row, struct channel *reader);
 
 /* Count and report a query or a rehearsal whose reader has failed. */
-void runner_profile_add_crash(struct runner *runner, uint32_t row, const struct backtrace *backtrace, const char *why);
+void runner_profile_add_crash(struct runner *runner, const struct channel *reader, enum reader_use use,
+                              const struct backtrace *backtrace, const char *why);
 
 /* `name_call`, `end_call`, `record_stack` and `run_traced` of runner->services. The last is in exceptions.c. */
 void runner_profile_record_stack(void *context);

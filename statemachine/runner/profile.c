@@ -278,8 +278,19 @@ uint32_t runner_profile_row_of_reader(struct runner *runner, const struct channe
     const struct profile_key key = reader->profile->rows[PROFILE_FIXED_ROWS].key;
     if (!profile_key_is_valid(&key)) return PROFILE_ROW_UNNAMED + PROFILE_QUERY;
 
-    /* A rehearsal counts as a query, too: it has no position, and only this node knows about it. */
     return profile_find_row(runner, PROFILE_QUERY, "", key.name);
+}
+
+/* The row of the call in which a rehearsal has ended. The same crash in the log would count there. */
+static uint32_t profile_row_of_rehearsal(struct runner *runner, const struct channel *reader)
+{
+    const uint32_t running = reader->profile->running;
+    if (running < PROFILE_FIXED_ROWS || running >= PROFILE_METHODS_MAX) return PROFILE_ROW_UNNAMED + PROFILE_COMMAND;
+
+    const struct profile_key key = reader->profile->rows[running].key;
+    if (!profile_key_is_valid(&key)) return PROFILE_ROW_UNNAMED + PROFILE_COMMAND;
+
+    return profile_find_row(runner, PROFILE_COMMAND, "", key.name);
 }
 
 /* Count calls that have run elsewhere, and so belong to no span. */
@@ -310,10 +321,16 @@ void runner_profile_merge(struct runner *runner, uint32_t row, struct channel *r
     }
 }
 
-void runner_profile_add_crash(struct runner *runner, uint32_t row, const struct backtrace *backtrace, const char *why)
+void runner_profile_add_crash(struct runner *runner, const struct channel *reader, enum reader_use use,
+                              const struct backtrace *backtrace, const char *why)
 {
+    const bool is_rehearsal = use == READER_FOR_REHEARSAL;
+    const uint32_t row =
+        is_rehearsal ? profile_row_of_rehearsal(runner, reader) : runner_profile_row_of_reader(runner, reader);
+
     const log_position position = runner->board->applied_position;
-    struct profile_record record = {.row = row, .position = position, .last_position = position};
+    struct profile_record record = {
+        .row = row, .position = position, .last_position = position, .is_rehearsal = is_rehearsal};
     memcpy(record.backtrace, backtrace->offsets, sizeof record.backtrace);
 
     profile_add_foreign_calls(runner, row, PROFILE_FAULTED, 1);

@@ -46,11 +46,12 @@ struct profile_table {
 /* The head of a RECORD_FAULTED_CALL or a RECORD_SLOW_CALL. */
 struct profile_record {
     uint64_t row;
-    /* The command; for a query, the last command before it. The two differ if commands were timed together. */
+    /* The command; for a query or a rehearsal, the last command before it. The two differ if commands were timed together. */
     log_position position, last_position;
     raft_index index;                        /* of the command's log entry; 0 = a query or a crash */
     uint64_t time_ns;                        /* the command's log time; 0 = a query */
     uint64_t spent_ns;                       /* only of a slow call */
+    uint64_t is_rehearsal;                   /* not 0: the command has run only in a reader */
     uint32_t backtrace[BACKTRACE_CALLS_MAX]; /* of an exception or a reader's crash: the offsets of struct backtrace */
 };
 

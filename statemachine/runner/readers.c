@@ -470,7 +470,7 @@ static bool deferred_pass_crash(struct runner *runner, struct deferred_query *qu
     if (!runner_answer_deferred(runner, query->tag, &reply, 0)) return false;
 
     const struct backtrace backtrace = channel_backtrace(board, &runner->setup.file, query->fault.cause);
-    runner_profile_add_crash(runner, runner_profile_row_of_reader(runner, &query->channel), &backtrace, why.text);
+    runner_profile_add_crash(runner, &query->channel, query->use, &backtrace, why.text);
     if (!is_rehearsal) runner_log(runner, "a long query has failed, and commands continue: %s", why.text);
     return true;
 }

@@ -82,6 +82,8 @@ class Rehearsals(CallsCase):
         command = [settings.PROGRAM, "machine", "calls", "--to", self.leader.client_endpoint]
         reason = "signal 6 (Aborted) in a rehearsal"
         until(lambda: reason in process.run(command)[1], 60, "the leader lists the rehearsal")
+        self.assertRegex(process.run(command)[1], r"/Add +command +1 +0 +0 +2 ")
+        self.assertNotRegex(process.run(command)[1], "/Add +query")
 
 
 class Calls(CallsCase):

@@ -4,19 +4,26 @@
 At full length, leaves screenshots of every state in build/screenshots.
 """
 
+import collections
 import json
 import math
+import os
 import pathlib
 import re
+import signal
 import subprocess
 import types
 import unittest
+import urllib.error
+import urllib.request
+from concurrent import futures
 
 from harness import privileges, process, settings
 from harness.browser import Browser
 from harness.case import Case, main
 from harness.cluster import Node, until
 from harness.ports import free_port
+from test_calls import SUPPORT
 from test_machine import build, start_faulty, switched_on
 
 SCREENSHOTS = settings.BUILD / "screenshots"
@@ -119,7 +126,7 @@ class PageCase(Case):
 
     def open(self, node, answer=None):
         node.status_now()
-        self.assertEqual(self.browser.do("open", page_of(node), answer), 200)
+        self.assertEqual(self.browser.do("open", page_of(node), answer and json.dumps(answer)), 200)
 
 
 class Outages(PageCase):
@@ -334,6 +341,23 @@ class Data(PageCase):
         self.filter_by(r"b\x00")
         self.see(lambda view: view.listed == [r"b\x00\xff&+%"])
 
+    def test_paging_recovers_from_an_outage_and_a_clipped_value_says_so(self):
+        node = self.documents().start().leader()
+        for number in range(25):
+            node.write(b"a%02d|{}" % number)
+        node.write(b'b|{"short":"x","long":"%s"}' % (b"W" * 120))
+
+        self.browser.do("open", f"{page_of(node)}?utm=1#source=table/documents")
+        self.see(lambda view: len(view.listed) == 25)
+        node.kill()
+        self.browser.do("activate", "#next")
+        self.see(lambda view: "Trying again" in view.listing)
+        node.start()
+        self.assertEqual(self.see(lambda view: view.listed == ["b"]).clipped, [])
+
+        self.browser.do("narrow")
+        self.see(lambda view: view.clipped == ["W" * 120])
+
     def test_values_are_shown_as_they_are_stored(self):
         node = self.documents().start().leader()
         node.write(b'a|{"n":25000000000000000001,"sum":12345678901234567.89,"rates":[1.10,-0,1e2]}')
@@ -408,6 +432,59 @@ class Calls(PageCase):
         self.assertEqual(view.methods["refund command"], "0 0 1")
         self.assertNotIn("lockstep machine replay", view.faults[0])  # a snapshot follows a crash
 
+    def test_the_counts_are_what_clients_were_told(self):
+        cluster = self.cluster(nodes=1, machine=str(SUPPORT / "service_machine_1.so"))
+        node = cluster.start().ready()
+
+        def add(timeout):
+            """Over HTTP, only the node applies the deadline, so its answer always reaches the client."""
+            headers = {"content-type": "application/json", "grpc-timeout": timeout}
+            request = urllib.request.Request(f"{page_of(node)}test.v1.Counter/Add", b'{"number":1}', headers)
+            try:
+                with urllib.request.urlopen(request, timeout=settings.timeout(60)) as response:
+                    return response.status
+            except urllib.error.HTTPError as error:
+                return error.code
+
+        # A state machine that makes no progress is the worst overload.
+        self.assertEqual(add("60S"), 200)
+        machines = process.machines(node.data)
+        for pid in machines:
+            os.kill(pid, signal.SIGSTOP)
+        with futures.ThreadPoolExecutor(40) as pool:
+            told = collections.Counter(pool.map(add, ["600m"] * 80))
+        for pid in machines:
+            os.kill(pid, signal.SIGCONT)
+        rejected, expired = told[429] + told[503], told[504]
+        self.assertEqual(rejected + expired, 80, told)
+
+        def charted():
+            history = json.loads(node.get("/status.json?since=0")[1])["history"]
+            return sum(history["rejections"]), sum(history["expirations"])
+
+        until(lambda: charted() == (rejected, expired), settings.timeout(30), lambda: f"{charted()}, but {told}")
+        self.open(node)
+        row = "/test.v1.Counter/Add command"
+        view = self.see(lambda view: row in view.methods and re.search("to [1-9]", view.ranges[2]), "overload")
+        self.assertEqual((view.methods[row].split()[1], view.expired[row]), (str(rejected), str(expired)))
+
+    def test_new_faults_appear_while_a_replay_command_is_selected(self):
+        node = self.cluster(nodes=1, machine=self.build_source("post", FAULTING)).start().leader()
+        node.write(b"first")
+        self.open(node)
+        self.see(lambda view: view.faults)
+        self.browser.do("click", "#faults code")
+        selection = self.view().selection
+        self.assertIn("lockstep machine replay", selection)
+
+        for command in (b"second", b"first"):  # the repetition replaces the selected fault in the node's list
+            node.write(command)
+        view = self.see(lambda view: len(view.faults) == 3 and "2 times" in view.faults[0])
+        self.assertEqual(self.see(lambda later: later.faults[2] != view.faults[2]).selection, selection)  # it ages
+
+        self.browser.do("click", "h1")
+        self.see(lambda view: len(view.faults) == 2)
+
     def test_the_text_of_a_fault_is_only_for_those_who_may_see_raw_state(self):  # F13
         cluster = self.cluster(name="post", nodes=1, machine=self.build_source("post", FAULTING))
         cluster.identity = cluster.secure()
@@ -451,13 +528,13 @@ class Calls(PageCase):
         answer["application"]["backfills"] = [{"name": "orders", "done": 400, "total": 1000, "stopped": False}]
         call = {"method": "apply", "kind": "command", "time_ms": answer["time_ms"], "count": 1, "text": ""}
         answer["calls"]["slow"] = [{**call, "position": 7, "last_position": 9, "spent_us": 80_000, "replayable": True}]
-        answer["machine_metrics"] = [{"name": "sent_total", "type": "bulk-mail", "value": 1234}]
+        answer["machine_metrics"] = [{"name": "sent_total", "type": "bulk-mail", "value": 2**53 + 1}]
 
         self.open(node, answer)
         view = self.see(lambda view: "Write stalls 250 ms" in view.captions, "state-on-disk")
         self.assertRegex(view.text, r"Backfill of orders\s+400 of 1,000 rows")
         self.assertRegex(view.text, r"80 ms\s+for positions 7 to 9\s+lockstep machine replay \S+ --before 7")
-        self.assertRegex(view.text, r"sent_total bulk-mail\s+1,234")
+        self.assertRegex(view.text, r"sent_total bulk-mail\s+9,007,199,254,740,993")
 
 
 if __name__ == "__main__":

@@ -108,6 +108,7 @@ struct call {
     bool may_be_applied;       /* an earlier attempt, or an earlier unanswered command, may be in the log */
     bool is_overloaded;        /* admission control has rejected a command, and rejects all later ones */
     bool has_met_limit;        /* a limit ends the call, although its status does not say so */
+    bool has_counted_failure;  /* the counts by method already include the failure that ends the call */
     bool asks_again;           /* the next command is a retry, which has already been audited */
     bool watches_dead_letters; /* the audit log has recorded that this watch includes them */
 
@@ -426,6 +427,9 @@ bool error_is_not_appended(int error);
 void failures_judge(const struct call *call, enum grpc_status status, const char *message,
                     const struct grpc_pair *pairs, size_t pair_count);
 void failures_judge_cancelled(const struct call *call);
+
+/* Count commands of a stream that get this error as their own result. */
+void failures_judge_commands(struct call *call, int error, uint32_t count);
 
 /* Update api.failures.fact. Call once per second. */
 void failures_review(struct api *api);

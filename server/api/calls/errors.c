@@ -326,6 +326,8 @@ void call_fail_provisionally(struct call *call, const struct reply *reply)
                 call->may_be_applied ? "an earlier attempt may still be applied, so try again with the same "
                                        "idempotency-key"
                                      : "try again");
+
+    call->has_counted_failure = true; /* as the state machine's rejection */
     call_finish_with(call, GRPC_UNAVAILABLE, text, pairs, 2);
 }
 

@@ -4,13 +4,18 @@
  * A call fails if one of lockstep's own limits rejects it, or if it expires. The state machine's rejections are answers.
  * Calls are judged where they end, by what the client gets, so a new limit needs no code here.
  *
+ * The node's counts by method get these failures too, and the calls that an outage rejects. The state machine never sees
+ * those calls, so without them the dashboard would show no errors while clients get nothing else.
+ *
  * A client is tracked from its first failure until it has had none for a while. The table is separate from the quotas,
  * because a client such as curl has no connection between its calls. */
 #include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"
+#include "proto/api/methods.h"
 #include "server/api/calls/calls.h"
+#include "server/node/health/overview.h"
 
 #define FAILURES_LASTING_NS (3000 * (uint64_t)API_MS) /* a shorter episode is no problem */
 #define FAILURES_QUIET_NS   (5000 * (uint64_t)API_MS) /* an episode ends after this long without a failure */
@@ -61,8 +66,42 @@ static void failures_count_call(const struct call *call, const char *why)
     text_printable(client->why, sizeof client->why, why, strcspn(why, ";"));
 }
 
+/* Find the row of a call among the state machine's methods. Returns false for other calls, such as an operator's. A
+ * plain command or query gets its name only when it runs. */
+static bool failures_find_method(const struct call *call, struct profile_key *ret)
+{
+    const struct pb_method *built_in = call->path != NULL ? pb_method_at(slice_of(call->path)) : NULL;
+
+    if (call->counts != NULL) {
+        *ret = (struct profile_key){.kind = call->permission == PERMISSION_READ ? PROFILE_QUERY : PROFILE_COMMAND};
+        text_append(ret->name, sizeof ret->name, "%s", call->counts->path);
+    } else if (built_in != NULL) {
+        *ret = (struct profile_key){.kind = built_in->is_query ? PROFILE_QUERY : PROFILE_COMMAND};
+        text_append(ret->name, sizeof ret->name, "%s", built_in->path);
+    } else if (call->method == &method_propose || call->method == &method_propose_stream) {
+        *ret = profile_fixed_keys[PROFILE_ROW_UNNAMED + PROFILE_COMMAND];
+    } else if (call->method == &method_query) {
+        *ret = profile_fixed_keys[PROFILE_ROW_UNNAMED + PROFILE_QUERY];
+    } else {
+        return false;
+    }
+    return true;
+}
+
+static void failures_count_by_method(const struct call *call, enum unserved_cause cause, uint32_t count)
+{
+    struct profile_key method;
+    if (failures_find_method(call, &method)) node_count_unserved(call_api(call)->node, &method, cause, count);
+}
+
+static void failures_count_rejection(const struct call *call)
+{
+    if (!call->has_counted_failure) failures_count_by_method(call, UNSERVED_REJECTED, 1);
+}
+
 static void failures_count_expiry(const struct call *call)
 {
+    failures_count_by_method(call, UNSERVED_EXPIRED, 1);
     call_api(call)->counters.expired++;
     failures_count_call(call, "its deadline passed");
 }
@@ -77,6 +116,17 @@ static bool failures_see_answer(const struct grpc_pair *pairs, size_t pair_count
     return false;
 }
 
+/* Whether the trailers say that the request was not appended. A referral to the leader is only a step on its way. */
+static bool failures_see_rejection(const struct grpc_pair *pairs, size_t pair_count)
+{
+    bool is_not_appended = false;
+    for (size_t i = 0; i < pair_count; i++) {
+        if (slice_equals(pairs[i].name, slice_of("lockstep-leader"))) return false;
+        is_not_appended |= slice_equals(pairs[i].value, call_not_appended.value);
+    }
+    return is_not_appended;
+}
+
 void failures_judge(const struct call *call, enum grpc_status status, const char *message,
                     const struct grpc_pair *pairs, size_t pair_count)
 {
@@ -85,9 +135,20 @@ void failures_judge(const struct call *call, enum grpc_status status, const char
     } else if (status == GRPC_RESOURCE_EXHAUSTED || call->has_met_limit) {
         call_api(call)->counters.rejected++;
         failures_count_call(call, message);
+        failures_count_rejection(call);
     } else if (status == GRPC_DEADLINE_EXCEEDED && call->unary) {
         failures_count_expiry(call);
+    } else if (status == GRPC_UNAVAILABLE && failures_see_rejection(pairs, pair_count)) {
+        failures_count_rejection(call);
     }
+}
+
+void failures_judge_commands(struct call *call, int error, uint32_t count)
+{
+    if (error != LOCKSTEP_EFULL && error != LOCKSTEP_EUNAVAILABLE) return;
+
+    failures_count_by_method(call, UNSERVED_REJECTED, count);
+    call->has_counted_failure = true;
 }
 
 void failures_judge_cancelled(const struct call *call)

@@ -128,6 +128,7 @@ static bool batch_add_outcome(struct batch *batch, const struct reply *outcome)
     char scratch[API_ERROR_TEXT_BYTES_MAX];
     struct pb_propose_result result = outcome_result(call_api(batch->call), outcome, scratch);
 
+    failures_judge_commands(batch->call, outcome->error, 1);
     batch_split_response(batch);
     return batch_add_result(batch, &result);
 }
@@ -153,6 +154,7 @@ static bool batch_add_rejections(struct api *api, struct batch *batch)
         result.error = slice_of(batch->call->denial->text);
     if (batch->refused_error == LOCKSTEP_EFULL && batch->call->is_overloaded) result.error = slice_of(CALL_OVERLOADED);
 
+    failures_judge_commands(batch->call, batch->refused_error, batch->refused_count);
     for (; batch->refused_count > 0; batch->refused_count--)
         if (!batch_add_result(batch, &result)) return false;
     return true;

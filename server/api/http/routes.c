@@ -68,12 +68,12 @@ static int http_metrics(struct connection *connection, const struct http1_reques
 static const struct http_route {
     const char *path;
     enum permission permission; /* 0: public */
-    bool has_parameters;        /* the handler checks them */
+    bool has_parameters;        /* the handler checks them; a link to the dashboard may have any */
     const char *content_type;   /* with the status 200; any other answer is plain text */
     /* Write the body, and return the status. */
     int (*handler)(struct connection *connection, const struct http1_request *request, struct buffer *body);
 } http_routes[] = {
-    {"/", PERMISSION_MONITOR, false, "text/html; charset=utf-8", http_page},
+    {"/", PERMISSION_MONITOR, true, "text/html; charset=utf-8", http_page},
     {"/status.json", PERMISSION_MONITOR, true, "application/json", http_status_json},
     {"/shards.json", PERMISSION_MONITOR, false, "application/json", http_shards_json},
     {"/metrics", PERMISSION_MONITOR, false, "text/plain; version=0.0.4; charset=utf-8", http_metrics},

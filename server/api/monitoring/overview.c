@@ -69,7 +69,7 @@ struct view {
     Lockstep__V1__ClusterEvent events[EVENT_LOG_MAX], *event_list[EVENT_LOG_MAX];
     Lockstep__V1__ClientView clients[VIEW_CLIENTS_MAX], *client_list[VIEW_CLIENTS_MAX];
     Lockstep__V1__History history;
-    uint64_t columns[13][OVERVIEW_ROWS_MAX];
+    uint64_t columns[14][OVERVIEW_ROWS_MAX];
     char notes[VIEW_NOTES_MAX][192], *note_list[VIEW_NOTES_MAX];
     char pages[RAFT_MEMBERS_MAX][VIEW_URL_BYTES];
     char client_names[VIEW_CLIENTS_MAX][QUOTA_CLIENT_BYTES];
@@ -382,6 +382,7 @@ static void view_history(struct view *view, uint64_t since)
     COLUMN(10, compacted_bytes);
     COLUMN(11, stalled_us);
     COLUMN(12, sstables);
+    COLUMN(13, expirations);
 #undef COLUMN
 }
 
@@ -583,7 +584,8 @@ static void view_methods(struct view_calls *view, const struct call_profile *pro
     view->message.methods = view->method_list;
     for (size_t i = 0; i < profile->method_count; i++) {
         const struct profiled_method *from = &profile->methods[i];
-        if (!method_was_called(from)) continue;
+        const bool has_unserved = (from->unserved[UNSERVED_REJECTED] | from->unserved[UNSERVED_EXPIRED]) != 0;
+        if (!method_was_called(from) && !has_unserved) continue;
 
         Lockstep__V1__MethodCalls *to = &view->methods[i];
         view->method_list[view->message.n_methods++] = to;
@@ -591,7 +593,9 @@ static void view_methods(struct view_calls *view, const struct call_profile *pro
         to->name = response_text(from->key.name);
         to->kind = response_text(profile_kind_names[from->key.kind]);
         to->ok = from->totals.calls[PROFILE_OK];
-        to->rejected = from->totals.calls[PROFILE_REJECTED];
+        to->rejected_by_node = from->unserved[UNSERVED_REJECTED];
+        to->rejected = from->totals.calls[PROFILE_REJECTED] + to->rejected_by_node;
+        to->expired = from->unserved[UNSERVED_EXPIRED];
         to->faulted = from->totals.calls[PROFILE_FAULTED];
         to->spent_us = from->totals.spent_ns / 1000;
     }
@@ -614,8 +618,7 @@ static Lockstep__V1__ListedCall **view_listed_calls(const struct view *view, con
         to->count = from->count;
         to->spent_us = from->record.spent_ns / 1000;
         to->replayable = from->record.index > view->overview->calls->snapshot_index;
-        if (from->method->key.kind == PROFILE_QUERY)
-            to->node = from->node[0] != 0 ? response_text(from->node) : view->response.node;
+        if (listed_call_is_local(from)) to->node = from->node[0] != 0 ? response_text(from->node) : view->response.node;
         if (view->calls.message.has_texts) to->text = response_text(from->text);
 
         /* Prefer the log time, because a replica that catches up runs commands long after their clients. */

@@ -91,6 +91,9 @@ function duration(ms) {
 const keepDigits = (_, value, { source }) =>
   typeof value === 'number' && String(value) !== source ? JSON.rawJSON(source) : value;
 
+// Another reviver. In status.json, only the `value` of a state machine's metric can exceed 53 bits.
+const keepMetricDigits = (key, value, context) => (key === 'value' ? BigInt(context?.source ?? value) : value);
+
 // Binary data is kept as a string with one character per byte, as atob() returns it.
 const utf8Of = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join('');
 const hexOf = (byte) => byte.charCodeAt(0).toString(16).padStart(2, '0');
@@ -445,7 +448,9 @@ function rateWords(method) {
 }
 
 function methodRow(method, totalUs) {
-  const { name, kind, ok, rejected, faulted, spent_us } = method;
+  const { name, kind, ok, rejected, rejected_by_node, expired, faulted, spent_us } = method;
+  const runs = callsOf(method) - rejected_by_node;
+  const byNode = rejected_by_node > 0 && html('small', {}, `${count(rejected_by_node)} by lockstep`);
   const share = spent_us / (totalUs || 1);
   return html(
     'tr',
@@ -453,9 +458,10 @@ function methodRow(method, totalUs) {
     html('th', { scope: 'row' }, html('b', {}, name), ' ', span('soft', kind)),
     cell('', rateWords(method), 'per second'),
     cell('', count(ok), 'ok'),
-    cell(rejected === 0 && 'info', count(rejected), 'rejected'),
+    html('td', { class: rejected === 0 ? 'info' : '' }, count(rejected), span('narrow', ' rejected'), byNode),
+    cell(expired === 0 ? 'info' : 'warn', count(expired), 'expired'),
     cell(faulted === 0 ? 'info' : 'bad', count(faulted), 'faulted'),
-    cell('', microseconds(spent_us / callsOf(method)), 'each'),
+    cell('', runs > 0 && microseconds(spent_us / runs), 'each'),
     html(
       'td',
       { title: microseconds(spent_us) },
@@ -469,7 +475,7 @@ function drawMethods(methods) {
   polls = [...polls, { time_ms: overview.time_ms, methods }].slice(-RATE_POLLS);
   if (methods.length === 0) return update(byId('methods'));
 
-  const titles = ['Method', 'Per second', 'OK', 'Rejected', 'Faulted', 'Mean time', 'Share of time'];
+  const titles = ['Method', 'Per second', 'OK', 'Rejected', 'Expired', 'Faulted', 'Mean time', 'Share of time'];
   const totalUs = methods.reduce((total, method) => total + method.spent_us, 0);
   const methodRows = methods.map((method) => methodRow(method, totalUs));
   update(
@@ -488,19 +494,17 @@ function replayCommand(position) {
   return [...words, `--before ${position}`].filter(isShown).join(' ');
 }
 
-function replayHint({ kind, node, position, replayable }) {
-  if (kind === 'query') return span('soft right', `on ${node}, after position ${position}`);
+function replayHint({ node, position, replayable }) {
+  if (node) return span('soft right', `on ${node}, after position ${position}`);
   if (replayable) return span('right', html('code', {}, replayCommand(position)));
 
   return span('soft right', `at position ${position}; only a continuous backup can replay it`);
 }
 
-function callItem(call) {
+function callParts(call) {
   const { method, kind, position, last_position, time_ms, count: times, text, spent_us } = call;
   const [message, ...frames] = text.split('\n');
-  return html(
-    'li',
-    {},
+  return [
     html(
       'header',
       {},
@@ -518,17 +522,40 @@ function callItem(call) {
         span('bad', message),
         frames.map((frame) => `\n${frame}`),
       ),
-  );
+  ];
+}
+
+const callOfItem = new WeakMap();
+const isSameCall = (a, b) =>
+  ['method', 'kind', 'node', 'position', 'count', 'spent_us'].every((field) => a[field] === b[field]);
+
+// Each call keeps its item, and new calls go on top. So the text that the user is copying never changes. Its item stays
+// for as long as it is selected, even if the node no longer lists that call.
+function updateCallItems(list, calls) {
+  const selection = getSelection();
+  const unlisted = [...calls];
+
+  for (const item of [...list.children]) {
+    const i = unlisted.findIndex((call) => isSameCall(call, callOfItem.get(item)));
+    if (i >= 0) callOfItem.set(item, ...unlisted.splice(i, 1));
+    else if (selection.isCollapsed || !selection.containsNode(item, true)) item.remove();
+  }
+
+  for (const call of unlisted.reverse()) {
+    list.prepend(html('li', {}));
+    callOfItem.set(list.firstChild, call);
+  }
+
+  for (const item of list.children) update(item, callParts(callOfItem.get(item)));
 }
 
 function drawCallList(id, title, note, calls) {
-  if (calls.length === 0) return update(byId(id));
+  const card = byId(id);
+  if (calls.length === 0) return update(card);
+  if (!card.hasChildNodes()) card.append(html('header', {}), html('ol', {}));
 
-  // New calls would change the text while the user is copying it.
-  const selection = getSelection();
-  if (!selection.isCollapsed && byId(id).contains(selection.anchorNode)) return;
-
-  update(byId(id), html('header', {}, html('h2', {}, title), span('soft', note)), html('ol', {}, calls.map(callItem)));
+  update(card.firstChild, html('h2', {}, title), span('soft', note));
+  updateCallItems(card.lastChild, calls);
 }
 
 function drawMachineMetrics(metrics) {
@@ -786,7 +813,7 @@ function drawPhases(graph, type, current) {
 
 let chosen = {}; // the type and the key that the user wants, and the node's answers about them
 
-// Returns { value } or { why }. A result with isFinal is not requested again.
+// Returns { value } or { why }. A result with isFinal is not requested again, and one with isOutage may soon change.
 async function read(path, things = 'Entities') {
   try {
     const answer = await fetch(`v1/${path}`, { signal: AbortSignal.timeout(SILENT_MS) });
@@ -802,9 +829,9 @@ async function read(path, things = 'Entities') {
     const why = isJson ? (await answer.json()).message : await answer.text();
     if (answer.status === 403)
       return { why: `${things} are shown only to those who may read them: ${why}`, isFinal: true };
-    return { why, isFinal: answer.status === 400 };
+    return { why, isFinal: answer.status === 400, isOutage: [429, 502, 503, 504].includes(answer.status) };
   } catch {
-    return { why: 'No answer has come. A read needs this node and a leader.' };
+    return { why: 'No answer has come. A read needs this node and a leader.', isOutage: true };
   }
 }
 
@@ -908,14 +935,14 @@ function onLookUp(event) {
 
 const PAGE_ROWS = 25;
 const FIELD_COLUMNS_MAX = 24;
-const SHORT_VALUE_CHARACTERS = 200; // about what a value's box shows without scrolling
 const EMPTY_PAGES_MAX = 20;
 const CONTENTS = 'The contents of the state';
 
 // A source has an id, a label, a hint for its filter, the titles of its fixed columns, and readPage(filter, cursor).
-// That returns { why }, or { items, next }. An item has the fixed cells, and may have fields or an error.
+// That returns a failure of read(), or { items, next }.
+// An item has the fixed cells, and may have fields or an error.
 let sources = [];
-let browsed = {}; // the selection, the cursors of the pages up to the current one, and that page
+let browsed = {}; // the selection, the cursors of the pages up to the current one, that page, and isReading
 
 // Keys, ids and values can have any bytes. The node sends them as NAME if they are UTF-8, and otherwise as NAME_base64.
 const binaryOf = (object, name) => (name in object ? utf8Of(object[name]) : atob(object[`${name}_base64`]));
@@ -946,8 +973,8 @@ const tableSource = ({ name, rows: rowCount, uncounted }) => ({
   titles: ['Id'],
   async readPage(id, after) {
     const query = `table=${inUrl(utf8Of(name))}&id=${inUrl(unescaped(id))}&after_base64=${btoa(after)}`;
-    const { value, why } = await read(`state/rows?${query}&count=${PAGE_ROWS}`, CONTENTS);
-    if (!value) return { why };
+    const { value, ...failure } = await read(`state/rows?${query}&count=${PAGE_ROWS}`, CONTENTS);
+    if (!value) return failure;
 
     const items = value.rows.map((row) => ({ cells: [escaped(row, 'id')], fields: row.row, error: row.error }));
     for (const { cells, fields } of items) {
@@ -964,8 +991,8 @@ const KEY_SOURCE = {
   titles: ['Key', 'Value', 'Size'],
   async readPage(prefix, after) {
     const query = `prefix=${inUrl(unescaped(prefix))}&after_base64=${btoa(after)}`;
-    const { value, why } = await read(`state/keys?${query}&count=${PAGE_ROWS}`, CONTENTS);
-    if (!value) return { why };
+    const { value, ...failure } = await read(`state/keys?${query}&count=${PAGE_ROWS}`, CONTENTS);
+    if (!value) return failure;
 
     const items = value.pairs.map((pair) => ({ cells: [escaped(pair, 'key'), pairValueText(pair), bytes(pair.size)] }));
     return { items, next: value.left > 0 && binaryOf(value.pairs.at(-1), 'key') };
@@ -983,8 +1010,8 @@ const entitySource = ({ name, entities }) => ({
     // The node limits its work per request, so it can return empty pages before the end.
     for (let tries = 0; tries < EMPTY_PAGES_MAX && page.items.length === 0 && page.next !== null; tries++) {
       const query = `prefix=${inUrl(unescaped(prefix))}&page=${encodeURIComponent(page.next)}`;
-      const { value, why } = await read(`entities/${encodeURIComponent(name)}?${query}&count=${PAGE_ROWS}`);
-      if (!value) return { why };
+      const { value, ...failure } = await read(`entities/${encodeURIComponent(name)}?${query}&count=${PAGE_ROWS}`);
+      if (!value) return failure;
 
       page.next = value.next;
       page.items = value.entities.map((entity) => ({
@@ -996,12 +1023,12 @@ const entitySource = ({ name, entities }) => ({
   },
 });
 
-// Returns { value } or { why }.
+// Returns { value }, or a failure of read().
 async function readSources() {
   if (!overview.application.managed) return { value: wholeApplication().types.map(entitySource) };
 
-  const { value, why } = await read('state/tables', CONTENTS);
-  return value ? { value: [...value.tables.map(tableSource), KEY_SOURCE] } : { why };
+  const { value, ...failure } = await read('state/tables', CONTENTS);
+  return value ? { value: [...value.tables.map(tableSource), KEY_SOURCE] } : failure;
 }
 
 // TypeScript's dates and bigints are shown without their tags.
@@ -1011,10 +1038,19 @@ function fieldText(value) {
   return typeof text === 'string' ? escapeLines(text) : jsonText(value);
 }
 
-// A box has the whole value, and scrolls. That of a long value grows when it gets the focus.
-function valueBox(text) {
-  if (text.length <= SHORT_VALUE_CHARACTERS) return span('value', text);
-  return html('span', { class: 'value long', tabindex: 0, title: 'Click to enlarge' }, text);
+const valueBox = (text) => span('value', text);
+
+// A box that is too small for its value says so, and grows when it gets the focus. Only the layout knows which boxes
+// those are, because that depends on line breaks and on the screen's width.
+function markClippedValues() {
+  const boxes = [...document.querySelectorAll('#listing .value:not(:focus)')];
+  const clipped = new Set(boxes.filter((box) => box.scrollHeight > box.clientHeight + 1));
+
+  for (const box of boxes) {
+    box.classList.toggle('long', clipped.has(box));
+    if (clipped.has(box)) box.tabIndex = 0;
+    else box.removeAttribute('tabindex');
+  }
 }
 
 // Each field gets a column. If the rows have too many different fields, one column has each row's JSON.
@@ -1059,23 +1095,29 @@ function drawData() {
 
   const note = page.why ?? (page.next ? 'Nothing has matched so far. Next searches further.' : 'Nothing found.');
   const hasItems = page.items?.length > 0;
-  update(byId('listing'), hasItems ? listingTable(source, page.items) : html('p', { class: 'soft' }, note));
+  update(
+    byId('listing'),
+    hasItems ? listingTable(source, page.items) : html('p', { class: 'soft' }, note),
+    page.isOutage && html('p', { class: 'soft' }, 'Trying again…'),
+  );
+  markClippedValues();
 }
 
 // Each request replaces `browsed`, so that a late response to an earlier one can be recognized and dropped.
 async function turnTo(cursors) {
-  const request = { ...browsed };
+  const request = { ...browsed, isReading: true };
   if (!request.source) return;
   browsed = request;
   byId('place').textContent = 'Reading…';
 
   const page = await request.source.readPage(request.filter, cursors.at(-1));
   if (browsed !== request) return;
-  browsed = { ...request, cursors, page };
+  browsed = { ...request, cursors, page, isReading: false };
   drawData();
 }
 
-// Read the first page when the selection or the state machine changes. Without a selection, nothing is read.
+// Read the first page when the selection or the state machine changes. Without a selection, nothing is read. A read
+// that has met an outage is repeated after each poll.
 async function followData() {
   const wanted = new URLSearchParams(location.hash.slice(1));
   byId('data').hidden = !overview?.application;
@@ -1083,16 +1125,19 @@ async function followData() {
 
   const filter = wanted.get('filter') ?? '';
   const selection = JSON.stringify([wanted.get('source'), filter, overview.cluster.machine_sha256]);
-  if (selection === browsed.selection) return;
+  if (selection === browsed.selection) {
+    if (!browsed.page.isOutage || browsed.isReading) return;
+    if (browsed.source) return turnTo(browsed.cursors);
+  }
 
   const request = { selection, filter, cursors: [], page: {} };
   browsed = request;
-  const { value = [], why } = await readSources();
+  const { value = [], why, isOutage } = await readSources();
   if (browsed !== request) return;
 
   sources = value;
   request.source = sources.find(({ id }) => id === wanted.get('source')) ?? sources[0];
-  request.page = { why: why ?? 'Reading…' };
+  request.page = { why: why ?? 'Reading…', isOutage };
   drawData();
   if (!request.source) return;
 
@@ -1156,10 +1201,11 @@ const CHARTS = [
   },
   {
     ...COUNTS,
-    title: 'Errors per second',
+    title: 'Errors per second on this node',
     curves: [
       { column: 'faults', name: 'faulted', colour: 'bad' },
       { column: 'rejections', name: 'rejected', colour: 'info' },
+      { column: 'expirations', name: 'expired', colour: 'second' },
     ],
   },
   { ...TIMES, title: 'Longest apply lag', empty: 'no lag in this time', curves: [{ column: 'apply_lag_us' }] },
@@ -1393,7 +1439,7 @@ function onSilence(error) {
 
 async function get(path) {
   const answer = await fetch(path, { signal: AbortSignal.timeout(SILENT_MS - POLL_MS) });
-  if (answer.ok) return answer.json();
+  if (answer.ok) return JSON.parse(await answer.text(), keepMetricDigits);
   throw new Error('refused', { cause: `HTTP ${answer.status}: ${(await answer.text()).slice(0, 300)}` });
 }
 
@@ -1432,6 +1478,7 @@ charts.onpointermove = charts.onpointerdown = onPointer;
 charts.onmouseleave = charts.onblur = () => pointAt(null);
 charts.onkeydown = onKey;
 byId('lookup').onsubmit = byId('type').onchange = onLookUp;
+window.onresize = markClippedValues;
 window.onhashchange = followEntities;
 window.addEventListener('hashchange', followData);
 

@@ -633,8 +633,8 @@ const struct problem_kind problem_kinds[] = {
             .command = "lockstep machine calls",
             .meaning =
                 "At least five calls have ended in an exception, a crash or a hang, each within a minute of the "
-                "previous one. Rejections do not count. For queries, the problem names the node that has run them. The "
-                "rehearsal of a command counts as a query.",
+                "previous one. Rejections do not count. For queries, the problem names the node that has run them. A "
+                "command also counts if it faults in its rehearsal.",
             .by_itself = "A call that faults is undone, and its client gets an error. The problem ends after a minute "
                          "without a fault, or when another version takes over.",
             .to_do =

@@ -36,6 +36,8 @@ health_step node_progress_step, node_health_step, node_application_step;
 /* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
 bool health_machine_has_caught_up(const struct health *health);
 struct node_gauges health_gauges_read(const struct health *health);
+void health_count_unserved(struct health *health, const struct profile_key *method, enum unserved_cause cause,
+                           uint64_t calls);
 
 /* UNKNOWN: the member has not reported. STARTING: the member is not operational, so the rest of its report is empty. */
 enum health_role { ROLE_UNKNOWN, ROLE_STARTING, ROLE_FOLLOWER, ROLE_CANDIDATE, ROLE_LEADER, HEALTH_ROLES };
@@ -164,7 +166,7 @@ const struct overview *node_overview_read(struct health *health, const struct no
 const struct call_profile *node_profile_collect(struct health *health);
 /* Call this before the child that answers clients is closed. is_blamed: as child_is_blamed(). */
 void node_profile_end_child(struct health *health, bool is_blamed);
-/* List the fault of a query that another member has run. */
+/* List the fault of a query or a rehearsal that another member has run. */
 void node_profile_fault_message(struct health *health, const struct transport_message *message);
 /* Whether faults of commands and timers are a problem of the cluster. If so, *ret has the fact. */
 bool node_commands_keep_faulting(const struct health *health, struct problem_text *ret);

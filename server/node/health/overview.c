@@ -240,7 +240,8 @@ static void history_add_own(struct node_overview *o, const struct node_status *s
 {
     const struct call_profile *calls = o->view.calls;
     row->queries = history_increase(calls->queries, &o->totals.queries);
-    row->rejections = history_increase(calls->rejections, &o->totals.rejections);
+    row->rejections = history_increase(calls->rejections + calls->unserved[UNSERVED_REJECTED], &o->totals.rejections);
+    row->expirations = history_increase(calls->unserved[UNSERVED_EXPIRED], &o->totals.expirations);
     row->faults = history_increase(calls->faults, &o->totals.faults);
 
     const struct storage_tables_status *tables = &status->storage.tables;

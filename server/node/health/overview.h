@@ -70,7 +70,7 @@ struct overview_row {
     raft_term leader; /* the leader's term; 0 = no leader */
 
     /* Of this node alone. */
-    uint64_t queries, rejections, faults;
+    uint64_t queries, rejections, expirations, faults;
     uint64_t flushed_bytes, compacted_bytes, stalled_us, sstables;
 };
 
@@ -115,6 +115,10 @@ struct overview {
 
 /* Judge the cluster now. The node owns the result, which is valid until the next call or iteration. Never allocates. */
 const struct overview *node_overview(struct node *node);
+
+/* Count calls of this node's clients that have got no answer from the state machine. O(methods). */
+void node_count_unserved(struct node *node, const struct profile_key *method, enum unserved_cause cause,
+                         uint64_t calls);
 
 /* The bounded resources of a node. */
 enum node_queue {

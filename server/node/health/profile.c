@@ -5,7 +5,8 @@
  * Only the child that answers clients is counted. Its table and records are read a few times per second, and once
  * more before it is closed, so commands cost the loop nothing. All of that is untrusted input (X1).
  *
- * Every node runs all commands, but only its own queries. So it tells the other members about the faults of those. */
+ * Every node runs all commands, but only its own queries and rehearsals. So it tells the other members about the faults
+ * of those. A fault in a rehearsal then counts on every node, as it would have if the command had reached the log. */
 #include "server/node/health/profile.h"
 
 #include <stdio.h>
@@ -24,9 +25,12 @@ enum { STREAK_FAULTS_MIN = 5 };
 
 enum { COLLECTED_RECORDS_MAX = 4096 }; /* more than the mailbox holds; a child may refill it while the node reads */
 
-/* The head of a MESSAGE_FAULT. The text follows, with its frames. */
+enum { REHEARSAL_FAULT_FORMAT_LEVEL = 700 };
+
+/* The head of a MESSAGE_FAULT or a MESSAGE_REHEARSAL_FAULT. The text follows, with its frames. */
 struct fault_message {
-    uint64_t position, count;
+    uint64_t position;
+    uint64_t count; /* of a query: the total of its equal faults; of a rehearsal: those since the previous message */
     char method[128];
 };
 static_assert(sizeof(struct fault_message) == 144, "the size on the wire");
@@ -90,6 +94,17 @@ static void profile_add_calls(struct call_profile *view, struct profiled_method 
     if (method->key.kind == PROFILE_QUERY) view->queries += calls;
     if (outcome == PROFILE_REJECTED) view->rejections += calls;
     if (outcome == PROFILE_FAULTED) view->faults += calls;
+}
+
+void health_count_unserved(struct health *health, const struct profile_key *method, enum unserved_cause cause,
+                           uint64_t calls)
+{
+    struct call_profile *view = &health->profile->view;
+    struct profiled_method *row = profile_find_method(view, *method);
+    if (row == NULL) row = &view->methods[PROFILE_ROW_OTHER + method->kind];
+
+    row->unserved[cause] += calls;
+    view->unserved[cause] += calls;
 }
 
 /* Return by how much a counter has risen above *counted, and remember its value. */
@@ -161,7 +176,8 @@ static bool listed_call_has_same_place(const struct listed_call *a, const struct
 static bool listed_call_equals(const struct listed_call *a, const struct listed_call *b)
 {
     return a->reason_bytes == b->reason_bytes && memcmp(a->text, b->text, a->reason_bytes) == 0 &&
-           strcmp(a->node, b->node) == 0 && listed_call_has_same_place(a, b);
+           strcmp(a->node, b->node) == 0 && a->record.is_rehearsal == b->record.is_rehearsal &&
+           listed_call_has_same_place(a, b);
 }
 
 /* Put a call first. It replaces an equal fault, or else the oldest call of a method or a list that is full. */
@@ -175,7 +191,11 @@ static void latest_calls_add(struct latest_calls *list, struct listed_call *call
         of_method++;
 
         const bool is_equal = call->text[0] != 0 && listed_call_equals(&list->of[i], call);
-        if (is_equal && call->node[0] == 0) call->count += list->of[i].count; /* another member sends its total */
+        const bool has_total = call->node[0] != 0 && call->method->key.kind == PROFILE_QUERY;
+        if (is_equal && !has_total) {
+            call->count += list->of[i].count;
+            call->shared_count = list->of[i].shared_count;
+        }
         if (is_equal || of_method == LISTED_CALLS_PER_METHOD_MAX) {
             replaced = i;
             break;
@@ -252,16 +272,21 @@ static void profile_add_frames(struct health *health)
     }
 }
 
-/* --- the queries of other members --- */
+/* --- the queries and rehearsals of other members --- */
 
 static void profile_send_fault(struct health *health, const struct listed_call *call)
 {
-    struct fault_message head = {.position = call->record.position, .count = call->count};
+    const bool is_rehearsal = call->record.is_rehearsal != 0;
+    if (is_rehearsal && node_format_level(&health->replication) < REHEARSAL_FAULT_FORMAT_LEVEL) return;
+
+    const uint8_t type = is_rehearsal ? MESSAGE_REHEARSAL_FAULT : MESSAGE_FAULT;
+    struct fault_message head = {.position = call->record.position,
+                                 .count = is_rehearsal ? call->count - call->shared_count : call->count};
     memcpy(head.method, call->method->key.name, strnlen(call->method->key.name, sizeof head.method));
 
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (peer != health->options.self && node_peer_at(&health->replication, peer)->kind == NODE_PEER_MEMBER)
-            (void)node_send(&health->replication, peer, MESSAGE_FAULT, &head, sizeof head, (const uint8_t *)call->text,
+            (void)node_send(&health->replication, peer, type, &head, sizeof head, (const uint8_t *)call->text,
                             strlen(call->text));
 }
 
@@ -273,17 +298,19 @@ static void profile_share_faults(struct health *health)
     for (size_t i = view->faulted.count; i-- > 0;) {
         struct listed_call *call = &view->faulted.of[i];
         const bool awaits_frames = view->is_resolving && call->backtrace.offsets[0] != 0 && !call->has_frames;
-        if (call->is_shared || call->method->key.kind != PROFILE_QUERY || awaits_frames) continue;
+        const bool is_news = call->node[0] == 0 && call->shared_count < call->count;
+        if (!is_news || !listed_call_is_local(call) || awaits_frames) continue;
 
-        call->is_shared = true;
         profile_send_fault(health, call);
+        call->shared_count = call->count;
     }
 }
 
 void node_profile_fault_message(struct health *health, const struct transport_message *message)
 {
     struct call_profile *view = &health->profile->view;
-    struct profile_key key = {.kind = PROFILE_QUERY};
+    const bool is_rehearsal = message->type == MESSAGE_REHEARSAL_FAULT;
+    struct profile_key key = {.kind = is_rehearsal ? PROFILE_COMMAND : PROFILE_QUERY};
     struct fault_message head = {0};
     static_assert(sizeof key.name > sizeof head.method, "the name stays terminated");
 
@@ -291,16 +318,22 @@ void node_profile_fault_message(struct health *health, const struct transport_me
     if (message->body_bytes >= sizeof head) memcpy(&head, message->body, sizeof head);
     memcpy(key.name, head.method, sizeof head.method);
 
-    struct listed_call call = {.method = profile_find_method(view, key),
-                               .record = {.position = head.position, .last_position = head.position},
-                               .seen_ns = health->now_ns,
-                               .count = head.count,
-                               .is_shared = true};
-    if (call.method == NULL) {
+    struct profiled_method *method = profile_find_method(view, key);
+    if (method == NULL) {
         health->counters.frames_refused++;
         return;
     }
 
+    if (is_rehearsal) {
+        profile_add_calls(view, method, PROFILE_FAULTED, head.count);
+        if (health->machine->child != NULL) streak_extend(health, method, head.count);
+    }
+
+    struct listed_call call = {
+        .method = method,
+        .record = {.position = head.position, .last_position = head.position, .is_rehearsal = is_rehearsal},
+        .seen_ns = health->now_ns,
+        .count = head.count};
     snprintf(call.node, sizeof call.node, "%s", health->options.members[message->peer].name);
     listed_call_set_text(&call, message->body + sizeof head, message->body_bytes - sizeof head);
     latest_calls_add(&view->faulted, &call);

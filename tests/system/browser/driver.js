@@ -43,7 +43,7 @@ async function openTab(origin, forged, denial) {
   tab.on('request', (request) => {
     const url = new URL(request.url());
     if (url.protocol !== 'data:' && url.origin !== origin) faults.push(`a request elsewhere: ${url}`);
-    if (forged && url.pathname === '/status.json') request.respond({ body: JSON.stringify(forged) });
+    if (forged && url.pathname === '/status.json') request.respond({ body: forged });
     else if (denial && url.pathname.startsWith('/v1/'))
       request.respond({ status: 403, contentType: 'application/json', body: denial });
     else request.continue();
@@ -54,6 +54,7 @@ async function openTab(origin, forged, denial) {
 
 // Runs in the page.
 function view() {
+  const OUTCOME_CELLS = 'td:nth-of-type(2), td:nth-of-type(3), td:nth-of-type(5)'; // OK, rejected and faulted
   const all = (selector, root = document) => [...root.querySelectorAll(selector)];
   const texts = (selector, root) => all(selector, root).map((element) => element.innerText.trim().replace(/\s+/g, ' '));
   return {
@@ -67,8 +68,10 @@ function view() {
     listed: texts('#listing tbody th'),
     disabled: texts('#data button:disabled'),
     methods: Object.fromEntries(
-      all('#methods tbody tr').map((row) => [texts('th', row)[0], texts('td', row).slice(1, 4).join(' ')]),
+      all('#methods tbody tr').map((row) => [texts('th', row)[0], texts(OUTCOME_CELLS, row).join(' ')]),
     ),
+    expired: Object.fromEntries(all('#methods tbody tr').map((row) => [texts('th', row)[0], texts('td', row)[3]])),
+    clipped: texts('#listing .long'),
     faults: texts('#faults li'),
     ranges: all('.plot').map((plot) => plot.ariaLabel),
     entity: texts('#entity')[0],
@@ -115,7 +118,7 @@ function colliding() {
 const resize = (width) => page.setViewport({ width, height: 800 });
 
 const actions = {
-  // With an answer, the page gets that object instead of the node's status.json. With a denial, /v1/ refuses with that
+  // With an answer, the page gets that text instead of the node's status.json. With a denial, /v1/ refuses with that
   // body.
   async open(url, answer = null, denial = null) {
     await page?.close();
@@ -148,6 +151,8 @@ const actions = {
   },
   fill: (selector, value) => page.locator(selector).fill(value),
   back: async () => void (await page.goBack()),
+  reload: async () => void (await page.reload()),
+  narrow: () => resize(NARROW),
   press: (key) => page.keyboard.press(key),
   // Looks for overflows at both widths. With a stem, also writes screenshots.
   async layOut(stem) {

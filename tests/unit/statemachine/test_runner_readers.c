@@ -712,8 +712,8 @@ TEST_LOOP(a_rehearsal_tells_whether_a_command_fails_and_has_no_effects, 0, sizeo
     ck_assert_int_eq(rehearse((struct query_record){0}, rehearsals[_i].word), rehearsals[_i].error);
     ck_assert(answer.is_deferred);
 
-    const struct profile_row *row = &rig.channel.profile->rows[PROFILE_ROW_UNNAMED + PROFILE_QUERY];
-    ck_assert_uint_eq(row->calls[PROFILE_OK], 0);
+    const struct profile_row *row = &rig.channel.profile->rows[PROFILE_ROW_UNNAMED + PROFILE_COMMAND];
+    ck_assert_uint_eq(row->calls[PROFILE_OK], 1);
     ck_assert_uint_eq(row->calls[PROFILE_FAULTED], rehearsals[_i].error == LOCKSTEP_EMACHINE);
     ck_assert(command_count == 1 && !rig_status(&rig).failed);
     ck_assert_str_eq(rig_line(&rig), "");

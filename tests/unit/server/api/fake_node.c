@@ -212,6 +212,12 @@ size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_M
     return 0;
 }
 
+void node_count_unserved(struct node *node, const struct profile_key *method, enum unserved_cause cause, uint64_t calls)
+{
+    node->unserved.key = *method;
+    node->unserved.unserved[cause] += calls;
+}
+
 bool node_is_serving(struct node *node, const struct node_status *status)
 {
     (void)node;

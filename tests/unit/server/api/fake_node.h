@@ -26,6 +26,7 @@ struct node {
     struct node_owner owner;
     struct node_status status;
     struct overview overview;
+    struct profiled_method unserved; /* the calls of node_count_unserved(), with the latest method */
     struct node_watch_view view;
     const struct service_table *service;
     unsigned leader; /* slot */

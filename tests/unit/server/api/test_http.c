@@ -89,6 +89,13 @@ TEST(history_wraps_around_and_an_unknown_since_gets_all_rows)
     rig_close(&rig);
 }
 
+TEST(a_link_to_the_dashboard_may_have_a_query_string)
+{
+    ports_set_up();
+    answer_has(GET("/?utm=1"), "HTTP/1.1 200");
+    rig_close(&rig);
+}
+
 TEST(a_parameter_a_body_or_a_method_that_is_not_served_is_refused)
 {
     static const char *const requests[] = {

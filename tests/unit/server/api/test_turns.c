@@ -102,6 +102,20 @@ TEST_LOOP(command_that_cannot_be_served_in_time_is_rejected_and_never_proposed, 
     ck_assert_uint_eq(fake_open_count(&rig.node), 0);
 }
 
+TEST_LOOP(rejected_command_counts_once_for_its_method, 0, WAYS)
+{
+    static const char *const names[WAYS] = {
+        [PROPOSE] = "apply",       [PROPOSE_WITHOUT_RETRIES] = "apply",  [STREAM] = "apply",
+        [SERVICE] = COUNTER "Add", [SERVICE_STREAM] = COUNTER "AddEach", [ENTITY] = "/lockstep.v1.Entities/Ask",
+    };
+    send_by((enum way)_i, greedy, 0, SECOND_NS);
+    rig_wait(&rig, 600);
+
+    ck_assert_uint_eq(rig.node.unserved.unserved[UNSERVED_REJECTED], 1);
+    ck_assert_uint_eq(rig.node.unserved.key.kind, PROFILE_COMMAND);
+    ck_assert_str_eq(rig.node.unserved.key.name, names[_i]);
+}
+
 TEST_LOOP(cancelled_call_gives_up_its_turn, 0, WAYS)
 {
     send_by((enum way)_i, polite, 0, 0);
@@ -120,6 +134,7 @@ TEST_LOOP(stopping_node_rejects_the_waiting_commands, 0, WAYS)
 
     ck_assert(call->ends == 1 && call->status == GRPC_UNAVAILABLE);
     ck_assert_str_eq(call->outcome, "not-appended");
+    ck_assert_uint_eq(rig.node.unserved.unserved[UNSERVED_REJECTED], 1);
 }
 
 TEST_LOOP(rejection_does_not_hide_an_earlier_attempt_with_an_unknown_outcome, 0, 2)
@@ -157,6 +172,7 @@ TEST(batch_that_does_not_wait_is_cut_off_without_a_gap)
         ck_assert(pb_next(&results, &result));
         ck_assert_uint_eq(result.outcome, i == 0 ? OUTCOME_APPLIED : OUTCOME_NOT_APPENDED);
     }
+    ck_assert_uint_eq(rig.node.unserved.unserved[UNSERVED_REJECTED], 2);
 }
 
 TEST_LOOP(other_client_or_method_does_not_wait_behind_a_flood, 0, 2)
@@ -233,6 +249,7 @@ TEST_LOOP(lasting_failures_are_a_problem_that_names_the_limit_the_method_and_the
     ck_assert_ptr_nonnull(strstr(problem(), causes[_i]));
     ck_assert_ptr_nonnull(strstr(problem(), "; the busiest client is 127.0.0.1"));
     ck_assert_int_eq(rig_metric(&rig, _i < EXPIRY ? "client_calls_rejected_total" : "client_calls_expired_total"), 9);
+    ck_assert_uint_eq(rig.node.unserved.unserved[_i < EXPIRY ? UNSERVED_REJECTED : UNSERVED_EXPIRED], 9);
 
     answer(fake_open_count(&rig.node), 0);
     rig_wait(&rig, 6100);

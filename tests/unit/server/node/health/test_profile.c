@@ -56,6 +56,35 @@ TEST(command_that_crashes_twice_is_one_fault)
     ck_assert_ptr_null(shown(leader, PROBLEM_CALLS_FAULTING));
 }
 
+static void crash_in_rehearsal(struct mailbox *producer)
+{
+    const struct {
+        struct profile_record head;
+        char text[8];
+    } record = {{.row = COMMANDS, .is_rehearsal = true}, "crashed"};
+
+    channel_of(leader)->profile->rows[COMMANDS].calls[PROFILE_FAULTED]++;
+    ck_assert(mailbox_put(producer, RECORD_FAULTED_CALL, &record, sizeof record.head + strlen(record.text)));
+}
+
+TEST(faults_in_rehearsals_count_once_as_commands_on_every_node)
+{
+    begin();
+    struct mailbox producer = channel_of(leader)->calls;
+    for (unsigned faults = 2; faults <= 6; faults += 2) {
+        crash_in_rehearsal(&producer);
+        crash_in_rehearsal(&producer);
+        run_until(commands_of(follower, PROFILE_FAULTED) >= faults, 2 * SECOND);
+    }
+    trickle(2);
+
+    for (unsigned i = 0; i < node_count; i++) {
+        ck_assert_uint_eq(commands_of(i, PROFILE_FAULTED), 6);
+        ck_assert_uint_eq(view(i)->calls->faulted.of[0].count, 6);
+        ck_assert_ptr_nonnull(strstr(shown(i, PROBLEM_CALLS_FAULTING)->text, "has faulted in 6 calls"));
+    }
+}
+
 TEST(upgrade_ends_the_problem)
 {
     begin();
