@@ -136,7 +136,7 @@ class Stored(Case):
         return self.plugin(writer_of(400) if self.format == 200 else programs.TODAY, self.folder / "new", *edits)
 
     def migrate(self, *words, code=0):
-        """Return the backup, or the error."""
+        """Return the backup, or the error. self.said has the tool's messages."""
 
         def inputs():
             return {path: facts for path, facts in contents(self.folder).items() if path != backup}
@@ -146,6 +146,7 @@ class Stored(Case):
         before = inputs()
         command = [MIGRATE, *words, "--to", backup, "--lockstep", settings.PROGRAM, "--builds", programs.FOLDER]
         ended, _, errors = process.run(command, settings.timeout(900))
+        self.said = errors
 
         self.assertEqual((ended, backup.exists()), (code, code == 0), errors)
         self.assertEqual(inputs(), before)
@@ -285,6 +286,11 @@ class Migrated(StoredKv):
                 self.assertEqual(cluster.start().ready().read(b"get last").code, code)
                 cluster.stop()  # its files would change during the next migration
 
+    def test_storage_format_1_is_rejected_by_name(self):
+        self.folder = pathlib.Path(self.directory)
+        identity = written(self.folder / "directory", "identity", "LSID\0\0\0\0\1\0\0\0")
+        self.assertIn("storage format 1 cannot be migrated", self.migrate(identity.parent, code=1))
+
     def test_a_directory_that_was_finalized_with_its_old_plugin_is_rejected_and_migrated(self):
         self.new_cluster(200)
         self.store()
@@ -330,6 +336,18 @@ class Plain(Stored):
             self.assertIn("pass it as --machine", self.migrate(data, code=1))
             said = self.migrate(data, "--machine", wrong, "--old-machine", self.old_plugin, code=1)
             self.assertIn("differs from the original", said)
+
+    def test_a_state_machine_without_snapshots_is_rejected_by_name(self):
+        self.new_cluster(4)
+        callbacks = ".snapshot_write = counter_snapshot_write,\n    .restore = counter_restore,"
+        forgetful = self.plugin(self.old, self.folder / "forgetful", (callbacks, ""))
+        self.configure(forgetful)
+        self.start(self.old, bootstrap=True)
+        self.change()
+        self.stop()
+
+        said = self.migrate(self.nodes.nodes[0].data, "--old-machine", forgetful, code=1)
+        self.assertIn("a state machine without snapshots cannot be migrated", said)
 
 
 # A command is a key, which is also its value. Storage format 4 has neither timers nor jobs.
@@ -392,6 +410,67 @@ class Managed(Stored):
 
         own = ("--machine", self.rebuilt_plugin("8"), "--old-machine", self.old_plugin)
         self.assertIn("differs from the original", self.migrate(self.nodes.nodes[0].data, *own, code=1))
+
+
+# Replaces the end of the template of storage format 4, from due_ns() on.
+SEATS_PORT = """
+static int on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes seat)
+{
+    lockstep_delete(state, lockstep_format(state, "seat/%s", lockstep_string(state, seat)));
+    lockstep_delete(state, name);
+    return 0;
+}
+static int convert(struct lockstep_state *state, const char *from)
+{
+    struct lockstep_range due = {.prefix = lockstep_text("due/")};
+    while (SETS_TIMERS && lockstep_next(state, &due)) lockstep_timer_set(state, due.key, 0, due.value);
+    return 0;
+}
+LOCKSTEP_MANAGED("seats", "VERSION", .apply = seats_apply, .query = seats_query, .on_timer = on_timer,
+                 .convert = convert);
+"""
+
+
+class Ticks(Stored):
+    """The template of storage format 4 frees seats from tick(). It holds them for days, and its port not at all."""
+
+    def template(self):
+        text = (self.old.source / "examples/templates/managed.c").read_text()
+        return text.replace("UINT64_C(10000000000)", "(UINT64_C(1) << 50)").replace("NAME", "seats")
+
+    def plugin(self, program, folder):
+        return compiled(program, written(folder, "seats.c", self.template()))
+
+    def flags(self, version, sets_timers):
+        text = self.template().partition("/* When lockstep shall call")[0] + SEATS_PORT
+        text = text.replace("VERSION", version).replace("SETS_TIMERS", str(int(sets_timers)))
+        self.port = programs.TODAY.machine(written(self.folder / "new", "seats.c", text))
+        return "--machine", self.port, "--old-machine", self.old_plugin
+
+    def store_holds(self, count):
+        self.new_cluster(4)
+        self.configure(self.old_plugin)
+        self.start(self.old, bootstrap=True)
+        self.propose(f"hold {seat} for buyer" for seat in range(count))
+        self.stop()
+        return self.nodes.nodes[0].data.rename(self.folder / "directory")
+
+    def check(self):
+        self.wait_for(lambda: self.ask("query", "list").strip() == "0 held")
+
+    def test_scheduled_work_needs_a_port_that_sets_timers(self):
+        stored = self.store_holds(20)
+        for version, sets_timers in (("1", True), ("2", False)):  # convert() does not run for the same version text
+            said = self.migrate(stored, *self.flags(version, sets_timers), code=1)
+            self.assertRegex(said, r"no longer have due_ns\(\) and tick\(\), and the ported plugin has set no timer")
+
+        backup = self.migrate(stored, *self.flags("2", True))
+        self.assertIn("tick(); the ported plugin's timers take over", self.said)
+        self.open(backup, self.port)
+
+    def test_a_tick_without_scheduled_work_needs_no_timer(self):
+        self.migrate(self.store_holds(0), *self.flags("1", False))
+        self.assertIn("tick(); no work was scheduled", self.said)
 
 
 if __name__ == "__main__":

@@ -28,6 +28,7 @@ from typing import Any
 import snapshots
 from commands import SOURCE, MigrationError, build, run
 from nodes import SHARDS_ADVICE, Binary, Cluster, Node
+from schedule import Schedule, schedule_of
 from snapshots import Snapshot
 
 # The last commit that reads level 200. It writes level 400, which every later release opens.
@@ -42,6 +43,8 @@ BUNDLED_MACHINES = ("kv", "counter", "etcd-api", "sql")
 CHUNK_BYTES = 256 << 10  # in hex, this fits into a command
 PAIR_OVERHEAD_BYTES = 64  # LOCKSTEP_STATE_OVERHEAD_BYTES
 DEFAULT_QUOTA_BYTES = 2 << 30
+
+TICK_IS_GONE = "managed state machines no longer have due_ns() and tick()"
 
 
 def say(text: str) -> None:
@@ -141,19 +144,25 @@ class Migration:
 
     def old_plugin(self, cluster: Cluster) -> object:
         """The `machine` setting for the old binary."""
+        if cluster.machine == "etcd-api" and self.old.is_before_releases:
+            raise MigrationError(
+                "etcd-api cannot be migrated from storage format 4; start the old cluster, and copy it into a new one "
+                "with `lockstep import etcd`"
+            )
+
+        # The old plugin is enough to find a state that cannot be migrated, which saves its author a port.
+        if self.old.is_before_releases and self.options.old_machine is not None:
+            return self.options.old_machine
+
         self.new_plugin(cluster)
         if self.options.machine is None:
-            if cluster.machine == "etcd-api" and self.old.is_before_releases:
-                raise MigrationError("etcd-api cannot be migrated from storage format 4; copy its keys with a client")
             build(self.commit, self.options.builds, f"{cluster.machine}.so")
             return cluster.machine
 
         # Since level 200, a node runs the plugin that its data contains, until `machine upgrade --configured`.
         if not self.old.is_before_releases:
             return self.options.machine
-        if self.options.old_machine is None:
-            raise MigrationError(f"pass --old-machine with the plugin of {cluster.machine} that has written the data")
-        return self.options.old_machine
+        raise MigrationError(f"pass --old-machine with the plugin of {cluster.machine} that has written the data")
 
     # ---- reading the input ----
 
@@ -239,6 +248,9 @@ class Migration:
         before = old.state()
         if before.magic() == snapshots.ENTITIES_MAGIC:
             raise MigrationError("entities cannot be migrated from storage formats 3 and 4; export them with a client")
+
+        plugin = self.new_plugin(old.cluster)
+        schedule = self.old_schedule(old, before)
         is_bundled_kv = before.magic() == snapshots.KV_MAGIC and self.options.machine is None
         is_map = is_bundled_kv or before.magic() == snapshots.MANAGED_MAGIC
 
@@ -252,22 +264,51 @@ class Migration:
             lines.seek(0)
             new.ask("propose", "-", stdin=lines, stdout=subprocess.DEVNULL)
 
-        new.configure(self.new_plugin(old.cluster))
+        new.configure(plugin)
         with new.running():
-            new.upgrade()
+            new.upgrade("--configured", "--detach")  # a read-only node runs no backfill
+            self.check_timers(new, schedule)
         backup = new.back_up()
 
         say("comparing the states")
         check = self.restored("check", backup, old.cluster)
         if is_map:
             with check.running():
-                check.upgrade(carrier)
+                check.upgrade(carrier, "--force", "--detach")  # the carrier has no handlers for timers and jobs
                 self.check_same(int(check.ask("query", "carry:")) == map_checksum(before))
         else:
             # A port may change its hash function or the order within its snapshots, but not both.
             after = check.state()
             self.check_same(after.state_hash == before.state_hash or filecmp.cmp(after.content, before.content, False))
+
+        say("note: idempotency keys are not migrated, and host->secret has a new value")
         return backup
+
+    def old_schedule(self, old: Node, state: Snapshot) -> Schedule:
+        if state.magic() != snapshots.MANAGED_MAGIC or self.options.old_machine is None:
+            return Schedule.NO_TICK
+
+        # After an upgrade, the active plugin is a file in the data directory, whatever the node was started with.
+        with old.running():
+            versions = json.loads(old.ask("machine", "versions", "-o", "json"))
+        stored = old.data / "plugins" / f"{versions['active']['sha256']}.so"
+        return schedule_of(stored if stored.exists() else self.options.old_machine, state, self.old.path.parent)
+
+    @staticmethod
+    def check_timers(new: Node, schedule: Schedule) -> None:
+        """An equal map is not enough if nothing would ever do the work that the map has scheduled."""
+        if schedule is Schedule.NO_TICK:
+            return
+
+        has_timers = new.ask("state", "list", "--timers", "--limit", 1, "-o", "json") != ""
+        if schedule is Schedule.PENDING and not has_timers:
+            raise MigrationError(
+                f"{TICK_IS_GONE}, and the ported plugin has set no timer for the work that is scheduled. Give it a new "
+                "version text, and set the timers in its convert()"
+            )
+
+        outcome = "the ported plugin's timers take over" if schedule is Schedule.PENDING else "no work was scheduled"
+        say(f"note: {TICK_IS_GONE}; {outcome}")
 
     def build_carrier(self, old: Node, is_map: bool) -> pathlib.Path:
         with old.running():

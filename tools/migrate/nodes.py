@@ -87,8 +87,8 @@ class Node:
     def ask(self, *words: object, **streams: IO[bytes] | int) -> str:
         return run(self.binary.path, *words, "--to", self.address, "--timeout", f"{self.timeout}s", **streams)
 
-    def upgrade(self, plugin: object = "--configured") -> None:
-        self.ask("machine", "upgrade", plugin, "--confirm", self.cluster.name)
+    def upgrade(self, plugin: object = "--configured", *flags: str) -> None:
+        self.ask("machine", "upgrade", plugin, *flags, "--confirm", self.cluster.name)
 
     def readiness(self) -> tuple[int, str]:
         try:

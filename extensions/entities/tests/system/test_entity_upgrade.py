@@ -10,7 +10,7 @@ from harness.case import main, say
 from harness.cluster import until
 from harness.shards import Shards
 from test_builds import Load, Upgrade, counts_on
-from test_formats import OldCluster, Stored, written
+from test_formats import OldCluster, Stored, writer_of, written
 from test_upgrade import ROWS, Procedure
 
 
@@ -196,7 +196,18 @@ class StoredShop(Stored):
     def test_entities_open_with_their_jobs(self):
         self.check_formats(number for number in programs.FORMAT_COMMITS if number >= 200)
 
-    def test_a_shard_of_level_200_is_rejected_by_name(self):
+    def test_entities_of_storage_format_4_are_rejected_by_name(self):
+        self.new_cluster(4)
+        self.configure(self.old_plugin)
+        self.start(self.old, bootstrap=True)
+        self.change()
+        self.stop()
+
+        said = self.migrate(self.nodes.nodes[0].data, "--old-machine", self.old_plugin, code=1)
+        self.assertIn("entities cannot be migrated", said)
+
+    def start_shards_of_level_200(self):
+        """Return both shards. self.nodes is the first."""
         self.new_cluster(200)
         first, second = self.nodes, OldCluster(self.folder / "second", 1, name="second")
         self.addCleanup(second.close)
@@ -205,6 +216,47 @@ class StoredShop(Stored):
             self.configure(self.old_plugin)
             self.start(self.old, bootstrap=True)
         self.ask("shard", "add", second.endpoints()[0])
+        return first, second
+
+    def test_shards_of_level_200_open_after_the_steps_of_the_guide(self):
+        shards = self.start_shards_of_level_200()
+        self.fill()
+        self.ask("shard", "rebalance")
+        self.change()
+        plugin = self.rebuilt_plugin()
+
+        def restart(program, machine, storage=""):
+            for self.nodes in shards:
+                self.stop()
+            for self.nodes in reversed(shards):
+                self.configure(machine, storage)
+                self.start(program)
+
+        restart(writer_of(400), self.old_plugin)
+        self.ask("cluster", "finalize-upgrade")
+        self.ask("machine", "upgrade", plugin, "--confirm", self.nodes.name)
+
+        def newest_snapshots():
+            return [
+                max((int(path.name.partition("-")[2]) for path in shard.nodes[0].data.glob("snapshot-*")), default=0)
+                for shard in shards
+            ]
+
+        upgraded = [shard.nodes[0].overview().nodes[0].commit for shard in shards]
+
+        def has_snapshots():
+            restart(writer_of(400), plugin, 'snapshot_age = "1s"')
+            return all(snapshot >= index for snapshot, index in zip(newest_snapshots(), upgraded))
+
+        until(has_snapshots, settings.timeout(120), "each node has a new snapshot", pause=1)
+
+        restart(programs.TODAY, plugin)
+        self.ask("cluster", "finalize-upgrade")
+        self.check()
+        self.ask("ask", "order/new", "place", "customer=1", "cents=1")
+
+    def test_a_shard_of_level_200_is_rejected_by_name(self):
+        first, second = self.start_shards_of_level_200()
         self.lockstep("backup", "create", "--from", first.endpoints()[0], "--to", self.folder / "backup")
         second.stop()
         self.stop()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The extended suite `upgrade`, for etcd-api: from the real last release to today's binary."""
+"""The extended suite `upgrade`, for etcd-api: from the real last release, and from storage format 4."""
 
 import concurrent.futures
 import contextlib
@@ -8,12 +8,13 @@ import threading
 
 import grpc
 
-from harness import etcd, settings
+from harness import etcd, programs, settings
 from harness.api import again
 from harness.case import main, say
 from harness.cluster import until
 from harness.etcd_history import judge
 from test_etcd_faults import Clients
+from test_formats import Stored
 from test_upgrade import LONG_SECONDS, ROWS, FromRelease, Procedure, value_of
 
 
@@ -105,6 +106,43 @@ class Etcd(Procedure):
         self.assertEqual(self.call("KV/Range", key=b"leased").count, 0)
         self.check_replicas()
         self.step(f"{ROWS} keys and {len(self.revisions)} writes are intact")
+
+
+class StorageFormat4(Stored):
+    ALL = {"key": b"\0", "range_end": b"\0"}
+
+    def plugin(self, program, folder):
+        programs.run("ninja", "-C", program.build, "etcd-api.so")
+        return "etcd-api"
+
+    def client_of(self, cluster):
+        return self.enterContext(contextlib.closing(etcd.Client(cluster.endpoints()[0])))
+
+    def test_the_tool_names_the_import_which_copies_keys_and_leases(self):
+        self.new_cluster(4)
+        self.configure(self.old_plugin)
+        self.start(self.old, bootstrap=True)
+
+        old = self.client_of(self.nodes)
+        lease = old.call("Lease/LeaseGrant", TTL=24 * 3600).ID
+        for number in range(300):
+            old.call("KV/Put", key=b"key/%d" % (number % 200), value=value_of(number).encode())
+        old.call("KV/Put", key=b"leased", lease=lease)
+        stored = list(old.call("KV/Range", **self.ALL).kvs)
+
+        self.stop()
+        self.assertIn("`lockstep import etcd`", self.migrate(self.nodes.nodes[0].data, code=1))
+
+        self.start(self.old)
+        cluster = self.cluster(nodes=1, machine="etcd-api")
+        cluster.start_steady()
+        self.program = programs.TODAY
+        self.lockstep("import", "etcd", "--from", self.nodes.endpoints()[0], "--to", cluster.endpoints()[0])
+
+        new = self.client_of(cluster)
+        self.assertEqual(list(new.call("KV/Range", **self.ALL).kvs), stored)
+        new.call("Lease/LeaseRevoke", ID=lease)
+        self.assertEqual(new.call("KV/Range", **self.ALL).count, 200)
 
 
 if __name__ == "__main__":
