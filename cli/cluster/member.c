@@ -19,19 +19,27 @@ enum { DEADLINE_MS = 60000, PROGRESS_POLL_MS = 300, MEMBER_STATUS_MS = 2000 };
 struct member_run {
     const struct cli *cli;
     Lockstep__V1__ChangeMemberRequest change;
-    bool was_there; /* for remove: the node was a member at the beginning */
+    bool was_there;        /* for remove: the node was a member at the beginning */
+    bool replaces_learner; /* for replace: the old node was a learner at the beginning */
     bool done;
     int exit_code;
+
+    /* After a successful call. */
+    char outcome[LOCKSTEP_TEXT_BYTES_MAX];
+    uint64_t configuration_index;
+    bool was_unchanged; /* the leader has found nothing to do */
+
     char shown[LOCKSTEP_TEXT_BYTES_MAX]; /* the last shown progress */
     bool is_held_up;                     /* `shown` is a problem of the member */
 };
 
-static void member_print_result(const struct member_run *run, const char *text, uint64_t index)
+static void member_print_result(const struct member_run *run)
 {
     if (run->cli->json)
-        output_print(OUTPUT(MemberChanged, .member = run->change.name, .text = text, .configuration = index));
+        output_print(OUTPUT(MemberChanged, .member = run->change.name, .text = run->outcome,
+                            .configuration = run->configuration_index));
     else
-        printf("%s: %s\n", run->change.name, text);
+        printf("%s: %s\n", run->change.name, run->outcome);
 }
 
 static bool member_word_is_id(const char *word)
@@ -40,7 +48,7 @@ static bool member_word_is_id(const char *word)
     return strlen(word) == 2 * sizeof id && text_parse_hex(word, 2 * sizeof id, id);
 }
 
-/* Print the result of ChangeMember, and set the exit code. The client library may have retried the call, so "nothing
+/* Record the outcome of ChangeMember, or print its error. The client library may have retried the call, so "nothing
  * to do" can mean either that an earlier attempt has succeeded or that the user has made a mistake. */
 static void member_change_ended(void *context, const struct lockstep_result *result)
 {
@@ -56,8 +64,9 @@ static void member_change_ended(void *context, const struct lockstep_result *res
     run->done = true;
 
     Lockstep__V1__ChangeMemberResponse *response = admin_unpack(RPC_CHANGE_MEMBER, result);
-    const uint64_t index = response != NULL ? response->configuration_index : 0;
+    run->configuration_index = response != NULL ? response->configuration_index : 0;
     snprintf(text, sizeof text, "%s", response != NULL ? response->text : "");
+    run->was_unchanged = text[0] != 0;
     admin_free(response);
 
     /* Without the old member's id, the leader cannot tell a completed replacement from a node that was never
@@ -89,7 +98,7 @@ static void member_change_ended(void *context, const struct lockstep_result *res
      * success. */
     bool gone = result->error == LOCKSTEP_ENOTFOUND && run->change.change == CHANGE(REMOVE) && run->was_there;
     if (result->error == 0 || gone)
-        member_print_result(run, gone ? done[CHANGE(REMOVE)] : text, index);
+        snprintf(run->outcome, sizeof run->outcome, "%s", gone ? done[CHANGE(REMOVE)] : text);
     else if (result->error == LOCKSTEP_ETIMEDOUT)
         run->exit_code = cli_fail(run->cli, EXIT_UNKNOWN, name,
                                   run->is_held_up ? "then try again" : "'lockstep status' shows the progress", "%s",
@@ -165,6 +174,32 @@ static uint64_t id_of(const struct lockstep_status *status, const char *name)
     return ret;
 }
 
+/* Whether there is a member with this name, but no voter. */
+static bool member_is_learner(const struct lockstep_status *status, const char *name)
+{
+    for (uint32_t i = 0; i < status->member_count; i++)
+        if (status->members[i].voter && strcmp(status->members[i].name, name) == 0) return false;
+    return id_of(status, name) != 0;
+}
+
+/* The leader takes a replacement for complete if the old member is gone and the new one is there. But the old member
+ * may have been removed while the new one was still catching up, and the cluster then lacks a voter. */
+static int member_check_replacement(const struct member_run *run, struct lockstep_client *client)
+{
+    const struct cli *cli = run->cli;
+    static struct lockstep_status status;
+    struct lockstep_result result;
+    if (run->change.change != CHANGE(REPLACE) || !run->was_unchanged || run->replaces_learner) return EXIT_OK;
+
+    if (lockstep_status_wait(client, 0, &result, &status) != 0)
+        return cli_fail_result(cli, cli->command->name, &result);
+    if (!member_is_learner(&status, run->change.name)) return EXIT_OK;
+
+    return cli_fail(cli, EXIT_UNKNOWN, cli->command->name,
+                    "unless the old member was a learner too, run 'lockstep member promote' for the new one",
+                    "%s is no longer a member, but %s is only a learner", cli->words[0], run->change.name);
+}
+
 /* Replace `status` with that of a member that knows the leader, if there is one. The user may have addressed the
  * joining node, which knows no leader yet. */
 static void member_find_leader(struct lockstep_status *status)
@@ -199,6 +234,7 @@ static int member_run(struct member_run *run)
         if (status.cluster_id == 0) member_find_leader(&status);
         for (uint32_t i = 0; i < status.member_count; i++)
             if (strcmp(status.members[i].name, run->change.name) == 0) run->was_there = true;
+        run->replaces_learner = member_is_learner(&status, cli->words[0]);
         if (status.leader_client[0] != 0 &&
             cli_open_client(status.leader_client, PROGRESS_POLL_MS * 3, &watch, NULL, 0) != 0)
             watch = NULL; /* continue without progress reports */
@@ -218,6 +254,9 @@ static int member_run(struct member_run *run)
         member_show_progress(run, client, cli->json ? NULL : watch);
     else
         run->exit_code = cli_fail(cli, EXIT_FAILED, cli->command->name, "", "%s", lockstep_error_text(started));
+
+    if (run->exit_code == EXIT_OK) run->exit_code = member_check_replacement(run, client);
+    if (run->exit_code == EXIT_OK) member_print_result(run);
 
     lockstep_client_close(watch);
     lockstep_client_close(client);

@@ -87,6 +87,25 @@ class Replace(Members):
         cluster.wait_equal()
         self.wait_voters(cluster)
 
+    def test_the_removal_of_the_old_member_does_not_complete_its_replacement(self):
+        cluster = self.cluster(nodes=2)
+        (old,) = cluster.followers(cluster.start_steady())
+        new = self.newcomer(cluster, "n9")
+        new.start()
+        new.status_now()
+
+        # An interrupted replacement leaves such a learner behind.
+        cluster.change("add", "n9", "--learner", "--client", new.client_endpoint, "--peer", new.peer_endpoint)
+        cluster.nodes.append(new)
+        self.remove(cluster, old)
+
+        code, _, errors = cluster.member("replace", old.name, "n9")
+        self.assertEqual(code, 6, errors)
+        self.assertIn("n9 is only a learner", errors)
+
+        cluster.change("promote", "n9")
+        self.assertIn("already replaced", cluster.change("replace", old.name, "n9"))
+
     def test_an_emptied_node_is_replaced_without_tls_by_a_leader_that_its_file_lacks(self):
         cluster = self.cluster(nodes=3).start()
         emptied, late = cluster.nodes[0], self.newcomer(cluster, "n4")
