@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backfills.c - see backfills.h. A backfill needs no client, so this file only watches the Overview RPC. */
+/* backfills.c - see backfills.h. A backfill needs no client, so this file only watches.
+ *
+ * A node's statistics list the unfinished backfills of whichever version runs. An empty list is therefore no proof of
+ * success: a rollback empties it, too. So each poll also asks which version is active, and since when. */
 #include "cli/cluster/backfills.h"
 
 #include <string.h>
@@ -10,18 +13,21 @@
 #include "cli/common/output.h"
 #include "cli/common/prose.h"
 
-#define SECOND_NS     UINT64_C(1000000000)
-#define STATISTICS_NS (12 * SECOND_NS) /* a node refreshes its statistics at least every 10 s */
-#define STALL_NS      (60 * SECOND_NS)
+#define SECOND_NS UINT64_C(1000000000)
+#define STALL_NS  (60 * SECOND_NS) /* a node refreshes its statistics at least every 10 s */
 
 enum { POLL_US = 50000, PROGRESS_BYTES = 2048 };
 
-enum backfills_state { BACKFILLS_UNKNOWN, BACKFILLS_RUN, BACKFILLS_STOPPED, BACKFILLS_COMPLETE };
+enum backfills_state { BACKFILLS_UNKNOWN, BACKFILLS_RUN, BACKFILLS_STOPPED, BACKFILLS_REPLACED, BACKFILLS_COMPLETE };
 
 struct backfills_watch {
+    const char *sha256; /* this member and the next: as in backfills_await() */
+    uint64_t index;
+
     enum backfills_state state;
     char progress[PROGRESS_BYTES]; /* "" = no backfill has been seen */
     const char *advice;            /* for BACKFILLS_STOPPED */
+    char successor[256];           /* for BACKFILLS_REPLACED: the version that is active instead */
     uint64_t began_ns, moved_ns, shown_ns;
 };
 
@@ -76,36 +82,62 @@ static void backfills_update(struct backfills_watch *watch, const Lockstep__V1__
     fprintf(stderr, "%s: %s\n", show_duration(watch->shown_ns - watch->began_ns), progress);
 }
 
-/* Returns false if the node has no statistics to show. */
-static bool backfills_poll(struct backfills_watch *watch, struct lockstep_client *client, uint64_t index)
+/* Draw a conclusion from the answers of one node, unless they are older than the upgrade.
+ * application  NULL = the node has no statistics, for example because it has just started
+ * machine      is the later answer, so it names every version that the statistics can describe */
+static void backfills_judge(struct backfills_watch *watch, const Lockstep__V1__Application *application,
+                            const Lockstep__V1__DescribeMachineResponse *machine)
+{
+    const Lockstep__V1__MachineVersion *active = machine->active;
+    const uint64_t statistics_index = application != NULL ? application->index : 0;
+
+    if (strcmp(active->sha256, watch->sha256) != 0) {
+        /* A node of 0.6 does not report active_index, but its statistics also show how far it has got. */
+        const bool is_lagging = MAX(machine->active_index, statistics_index) < watch->index;
+        if (is_lagging) return;
+
+        watch->state = BACKFILLS_REPLACED;
+        text_format(watch->successor, sizeof watch->successor, "%s (%.12s)", active->version, active->sha256);
+    } else if (active->runtime[0] == 0) {
+        watch->state = BACKFILLS_COMPLETE; /* a plain state machine has no backfills */
+    } else if (application != NULL && statistics_index >= MAX(watch->index, machine->active_index)) {
+        backfills_update(watch, application);
+    }
+}
+
+/* A failed request teaches nothing, and the next poll may reach another node. */
+static void backfills_poll(struct backfills_watch *watch, struct lockstep_client *client)
 {
     struct admin_failure failure;
     Lockstep__V1__OverviewResponse *overview = admin_ask(NULL, client, RPC_OVERVIEW, NULL, &failure);
-    const bool has_statistics = overview != NULL && overview->application != NULL;
+    if (overview == NULL) return;
 
-    if (has_statistics && overview->application->index >= index) backfills_update(watch, overview->application);
+    Lockstep__V1__DescribeMachineResponse *machine = admin_ask(NULL, client, RPC_DESCRIBE_MACHINE, NULL, &failure);
+    if (machine != NULL && machine->active != NULL && strcmp(machine->node, overview->node) == 0)
+        backfills_judge(watch, overview->application, machine);
+
+    admin_free(machine);
     admin_free(overview);
-    return has_statistics;
 }
 
 static int backfills_give_up(const struct cli *cli, const struct backfills_watch *watch, const char *advice)
 {
+    if (watch->state == BACKFILLS_UNKNOWN)
+        return cli_fail(cli, EXIT_UNKNOWN, cli->command->name, "see 'lockstep status', and repeat this command",
+                        "the new version has become active, but no node reports whether its backfills are complete");
+
     return cli_fail(cli, EXIT_UNKNOWN, cli->command->name, advice, "the new version is active, but %s",
                     watch->progress);
 }
 
-int backfills_await(const struct cli *cli, struct lockstep_client *client, uint64_t index)
+int backfills_await(const struct cli *cli, struct lockstep_client *client, const char *sha256, uint64_t index)
 {
     const uint64_t began_ns = cli_now_ns();
-    struct backfills_watch watch = {.began_ns = began_ns, .moved_ns = began_ns, .shown_ns = began_ns};
+    struct backfills_watch watch = {
+        .sha256 = sha256, .index = index, .began_ns = began_ns, .moved_ns = began_ns, .shown_ns = began_ns};
 
-    /* The upgrade has succeeded, so missing statistics are no error. A plain state machine never has any. */
-    while (backfills_poll(&watch, client, index) && watch.state == BACKFILLS_UNKNOWN) {
-        if (cli_now_ns() - began_ns > STATISTICS_NS) break;
-        usleep(POLL_US);
-    }
-
-    while (watch.state == BACKFILLS_RUN) {
+    backfills_poll(&watch, client);
+    while (watch.state == BACKFILLS_UNKNOWN || watch.state == BACKFILLS_RUN) {
         const uint64_t waited_ms = (cli_now_ns() - began_ns) / (SECOND_NS / 1000);
         if (cli->timeout_ms != 0 && waited_ms > cli->timeout_ms)
             return backfills_give_up(cli, &watch, "it continues after --timeout; see 'lockstep status'");
@@ -113,10 +145,15 @@ int backfills_await(const struct cli *cli, struct lockstep_client *client, uint6
             return backfills_give_up(cli, &watch, "it has not advanced for a minute; see 'lockstep status'");
 
         usleep(POLL_US);
-        (void)backfills_poll(&watch, client, index);
+        backfills_poll(&watch, client);
     }
 
+    if (watch.state == BACKFILLS_REPLACED)
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name, "find out why before you upgrade again",
+                        "the new version is no longer active: another upgrade or a rollback has switched to version %s",
+                        watch.successor);
     if (watch.state == BACKFILLS_STOPPED) return backfills_give_up(cli, &watch, watch.advice);
+
     if (watch.shown_ns != began_ns)
         fprintf(stderr, "%s: all backfills are complete\n", show_duration(cli_now_ns() - began_ns));
     return EXIT_OK;

@@ -8,9 +8,11 @@
 /* Print a paragraph for each unfinished backfill. */
 void backfills_print(const Lockstep__V1__Application *application);
 
-/* Show the progress of the backfills until they are complete, stop or stall, or --timeout passes.
- * index  of the upgrade's log entry; statistics from before it are ignored
- * Returns an exit code, and has printed the error. */
-int backfills_await(const struct cli *cli, struct lockstep_client *client, uint64_t index);
+/* Show the progress of an upgrade's backfills until they are complete, stop or stall, or --timeout passes.
+ * sha256  of the upgrade's plugin, in hexadecimal
+ * index   of the upgrade's log entry; what a node knows from before it is ignored
+ * Returns an exit code, and has printed the error. EXIT_OK means that a node has shown this version as the active one,
+ * without an unfinished backfill. */
+int backfills_await(const struct cli *cli, struct lockstep_client *client, const char *sha256, uint64_t index);
 
 #endif

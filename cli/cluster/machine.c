@@ -59,6 +59,7 @@ struct action {
     char progress[512]; /* the line that was shown last */
     char *plans;        /* the plans that the user has seen; NULL = none */
     struct releases releases;
+    uint64_t active_indexes[SHARDS_MAX + 1]; /* by `shard`: the log index at which the upgrade has switched */
 };
 
 /* Tell the user that Ctrl-C does not cancel the upgrade, and then exit by the same signal. */
@@ -450,8 +451,11 @@ static int action_perform(struct action *a)
 {
     action_begin_attempt(a);
     int code = a->request.action == ACTION(STORE) ? action_store(a) : action_repeat(a);
-    if (code == EXIT_OK) action_print_result(a);
-    return code;
+    if (code != EXIT_OK) return code;
+
+    a->active_indexes[a->shard] = a->response->index;
+    action_print_result(a);
+    return EXIT_OK;
 }
 
 /* Make two passes, so that no shard switches until all have passed their dry runs. A shard that already has the
@@ -488,25 +492,31 @@ static int upgrade_shards(struct action *a, const struct shard_map *map)
     return code;
 }
 
-/* Wait for the backfills of all shards, which run at the same time. The repeated request changes nothing, and tells
- * where the version became active in that shard. */
+/* Wait for the backfills of the cluster or shard that the action is connected to. */
+static int upgrade_await(const struct action *a)
+{
+    const struct version_hex file = version_hex(&a->plugin.file.id);
+    const char *sha256 = a->request.action == ACTION(CONFIGURED) ? a->node->configured->sha256 : file.text;
+    return backfills_await(a->cli, a->client, sha256, a->active_indexes[a->shard]);
+}
+
+/* Wait for the backfills of all shards, which run at the same time. A second pass notices a shard that was rolled back
+ * during the wait for a later one. */
 static int upgrade_await_shards(struct action *a, const struct shard_map *map)
 {
     const struct cli *given = a->cli;
     struct cli cli = *given;
     int code = EXIT_OK;
     a->cli = &cli;
-    a->request.dry_run = true;
 
-    for (a->shard = 1; code == EXIT_OK && a->shard <= map->last; a->shard++) {
+    for (uint32_t step = 0; code == EXIT_OK && step < 2 * map->last; step++) {
+        a->shard = step % map->last + 1;
         if (!shard_map_has(map, a->shard)) continue;
 
         cli.to = map->shards[a->shard].endpoints;
-        action_begin_attempt(a);
         code = action_connect_as_user(a);
-        if (code == EXIT_OK) code = action_repeat(a);
-        if (code == EXIT_OK) code = backfills_await(&cli, a->client, a->response->index);
-        if (code != EXIT_OK) fprintf(stderr, "  this concerns shard %" PRIu32 "; all shards have switched\n", a->shard);
+        if (code == EXIT_OK) code = upgrade_await(a);
+        if (code != EXIT_OK) fprintf(stderr, "  this concerns shard %" PRIu32 "; all shards had switched\n", a->shard);
     }
 
     a->cli = given;
@@ -554,7 +564,7 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     a.request.of_shard = is_for_all || cli->shard != 0;
     if (code == EXIT_OK) code = is_for_all ? upgrade_shards(&a, map) : action_perform(&a);
     if (code == EXIT_OK && is_upgrade && cli->values[DETACH] == NULL)
-        code = is_for_all ? upgrade_await_shards(&a, map) : backfills_await(cli, a.client, a.response->index);
+        code = is_for_all ? upgrade_await_shards(&a, map) : upgrade_await(&a);
 
     action_close(&a);
     return code;
@@ -761,7 +771,8 @@ const struct command command_machine_upgrade = {
                "under the same version text, that the plugin lacks SQL migrations that have run, or that commands "
                "would wait for more than 2 s. If the "
                "new version migrates rows in the background, the command shows the progress of these backfills "
-               "until they are complete. It exits with status 6 if one stops.\n"
+               "until they are complete. It exits with status 6 if one stops, and with 5 if another version becomes "
+               "active meanwhile.\n"
                "To roll back, pass the older plugin, or its SHA-256 from 'lockstep machine versions'. This works "
                "even if the active version crashes on new commands. The dry run also tries the way back. If there is "
                "none, the command warns before it changes anything, and on a terminal you must confirm. If the active "

@@ -2,13 +2,14 @@
 """Online migrations in C and Rust on real nodes, and what an upgrade reports about lost rows."""
 
 import pathlib
+import subprocess
 
 import test_languages
 from harness import process, settings
 from harness.case import full_length_only, main
 from harness.cluster import until
 from harness.guides import code_blocks
-from test_machine import MachineCase, build
+from test_machine import MachineCase, build, sha256
 
 # Version 1 of the guide's state machine. With SLOW, it has a blocking conversion that emits a large event.
 PRICES = """#include <lockstep/state.h>
@@ -80,6 +81,69 @@ class Native(test_languages.LanguageCase):
 
         self.assertIn("active from", self.lockstep(*upgrade, "--confirm", self.nodes.name))
         self.assertIn(f"{7:0100000}", self.lockstep("watch", "converted", "--from", "1", "--count", "1"))
+
+
+# A command is a key. The backfill of version 2 runs until there is the key "done".
+ENDLESS = """#include <lockstep/state.h>
+#include <stdlib.h>
+
+static int put(struct lockstep_state *state, struct lockstep_bytes key)
+{
+    lockstep_put(state, key, key);
+    return 0;
+}
+
+static void report(struct lockstep_state *state)
+{
+    if (lockstep_get(state, lockstep_text("crash"), NULL)) abort();
+    if (!lockstep_get(state, lockstep_text("done"), NULL)) lockstep_report_backfill(state, "rows", 1, 2, true);
+}
+
+LOCKSTEP_MANAGED("endless", "1", .apply = put, .report = VERSION == 2 ? report : NULL);
+"""
+
+
+class Waiting(MachineCase):
+    def start_upgrade(self, file):
+        """Return a `machine upgrade` that has switched, and now waits for the backfill."""
+        upgrade = self.background(
+            self.command("machine", "upgrade", file, "--confirm", self.nodes.name), stderr=subprocess.PIPE
+        )
+        self.assertTrue(any("active from" in line for line in upgrade.stdout))
+        return upgrade
+
+    def check_exit(self, upgrade, code, text=""):
+        errors = upgrade.communicate(timeout=settings.timeout(120))[1]
+        self.assertEqual(upgrade.returncode, code, errors)
+        self.assertIn(text, errors)
+
+    def test_an_upgrade_succeeds_only_if_its_version_is_active_and_its_backfills_are_complete(self):
+        source = pathlib.Path(self.directory, "endless.c")
+        source.write_text(ENDLESS)
+        first, second = (build(source, f"{self.directory}/{n}.so", f"-DVERSION={n}") for n in (1, 2))
+        self.nodes = self.cluster(nodes=1, machine=first)
+        self.nodes.start_steady()
+
+        upgrade = self.start_upgrade(second)
+        self.lockstep("machine", "upgrade", first, "--force", "--confirm", self.nodes.name)
+        self.check_exit(upgrade, 5, f"has switched to version 1 ({sha256(first)[:12]})")
+
+        upgrade = self.start_upgrade(second)
+        self.lockstep("propose", "done")
+        self.check_exit(upgrade, 0)
+
+        # Missing statistics do not mean that nothing is left to do.
+        self.lockstep("propose", "crash")
+        node = self.nodes["n1"]
+        until(lambda: not node.overview().HasField("application"), settings.timeout(60), "report() is disabled")
+
+        def gives_up():
+            """On a slow host, the timeout may already end an earlier step."""
+            code, _, errors = process.run(self.command("machine", "upgrade", second, "--timeout", "500ms"))
+            self.assertNotEqual(code, 0, errors)
+            return code == 6 and "no node reports whether its backfills are complete" in errors
+
+        until(gives_up, settings.timeout(60), "the upgrade gives up")
 
 
 # Each version deletes some of the 2,500 rows of the previous one, and stores the time. Its table has no count.

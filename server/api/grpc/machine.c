@@ -298,6 +298,7 @@ static void describe_machine_message(struct call *call, const uint8_t *bytes, si
     d.configured = plugin_version(options->plugin);
     d.response.active = description_add_version(&d, &record->active);
     d.response.active_from = record->active_from;
+    d.response.active_index = record->active_index;
     d.response.previous = description_add_version(&d, &record->previous);
     d.response.configured = description_add_version(&d, &d.configured);
 

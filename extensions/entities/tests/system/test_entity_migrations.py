@@ -1,9 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Migrations (BG5, BG6) on real processes: entities in SSTables, and a backfill that is interrupted in every way."""
 
+import fcntl
+import os
+import select
 import shutil
+import subprocess
 
-from harness import programs, settings, stock
+from harness import process, programs, settings, stock
 from harness.case import Case, main
 from harness.cluster import until
 from harness.shards import Shards
@@ -97,6 +101,41 @@ class Backfill(Case):
         self.assertTrue(sorted(self.items()) == expected)
         self.assertTrue(self.items("--by", "code") == expected)
         self.assertTrue(self.items("--by", "visits") == expected[10:] + expected[:10])
+
+
+class Rollback(Case):
+    def test_an_upgrade_of_all_shards_fails_if_one_is_rolled_back_meanwhile(self):
+        first = stock.build(self.directory, 1)
+        second = first.with_name("second.so")
+        second.write_bytes(first.read_bytes() + b"\0")
+        shards = Shards(self, machine=first, nodes=1)
+        shards.add()
+
+        # This pipe holds a single write, so the command is never more than one result ahead of its reader.
+        reading, writing = os.pipe2(os.O_DIRECT | os.O_CLOEXEC)
+        fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, 1)
+        results = self.enterContext(open(reading, "rb", buffering=0))
+        words = ("machine", "upgrade", second, "--confirm", "s1", "--to", shards[1].endpoints()[0])
+        upgrade = subprocess.Popen(
+            process.dies_with_us([settings.PROGRAM, *words]),
+            stdout=writing,
+            stderr=subprocess.PIPE,
+            text=True,
+            env=process.clean_environment(),
+        )
+        self.enterContext(upgrade)
+        self.addCleanup(process.end, upgrade)
+        os.close(writing)
+
+        # After both dry runs, the next result is that shard 1 has switched.
+        for number in (1, 2):
+            self.assertRegex(results.read(select.PIPE_BUF).decode(), rf"shard {number}: .*nothing has changed yet")
+        self.assertTrue(select.select([results], [], [], settings.timeout(60))[0])
+        shards.lockstep("machine", "upgrade", first, "--shard", 1, "--confirm", "s1")
+
+        results.readall()
+        self.assertRegex(upgrade.stderr.read(), r"(?s)no longer active.*this concerns shard 1")
+        self.assertEqual(upgrade.wait(), 5)
 
 
 if __name__ == "__main__":
