@@ -1188,7 +1188,10 @@ static void operation_call_end(void *owner, struct endpoint *from, const struct 
     /* ABORTED comes from a node that forwarded the request and then lost its connection to the leader. */
     bool connection_lost = !call_result->from_server && !call_result->untouched;
     bool lost = connection_lost || call_result->status == GRPC_ABORTED;
-    if (lost && operation->rpc == RPC_QUERY && !operation->is_pending && ++operation->losses == QUERY_LOSSES_MAX) {
+
+    /* The query for the shard map crashes no node, and must outlast an outage in which a proxy fails every call. */
+    bool may_crash_nodes = operation->rpc == RPC_QUERY && !operation->is_pending && operation->kind != KIND_GET_MAP;
+    if (lost && may_crash_nodes && ++operation->losses == QUERY_LOSSES_MAX) {
         attempt.error = LOCKSTEP_ECLOSED; /* not sent again */
         snprintf(
             attempt.text, sizeof attempt.text,

@@ -204,6 +204,11 @@ class Outcomes(Case):
             self.assertEqual(code, 4, f"{words}: {errors}")
             self.assertRegex(errors, KEEP_THE_KEY)
 
+    def test_the_command_line_waits_for_the_methods_while_a_proxy_reaches_no_node(self):
+        client = self.clients["lockstep call"]
+        client.server.query_error_pages = 3
+        self.check_case(client, "an answer", CASES["an answer"])
+
     def test_a_rejected_call_waits_as_long_as_it_is_told_and_then_longer(self):
         def check(client):
             _, attempts = self.play(client, Row([BUSY.plus(retry_after_ms=110)] * 3 + [APPLIED], "applied"))

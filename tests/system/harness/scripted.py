@@ -63,6 +63,7 @@ class ScriptedServer:
         self.other_methods = {REFLECTION: field(4, field(1, descriptor)) + field(6, services), PING: b"", QUERY: b""}
         self.script, self.attempts = [], []
         self.resets = 0
+        self.query_error_pages = 0  # this many queries get ERROR_PAGE
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.endpoint = f"127.0.0.1:{self.listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
@@ -111,6 +112,9 @@ class ScriptedServer:
             self.attempts.append(Attempt(request.get("idempotency-key"), time.monotonic(), time.time()))
             scripted = self.script.pop(0) if self.script else answer("DATA_LOSS")
             response = BALANCE
+        elif request[":path"] == QUERY and self.query_error_pages:
+            self.query_error_pages -= 1
+            scripted = ERROR_PAGE
         else:
             scripted = answer("UNIMPLEMENTED" if response is None else "OK")
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The core's tools with entities: `watch --until`, `bench`, and the alert rules and dashboard queries."""
 
+import contextlib
 import fcntl
 import json
 import os
@@ -92,12 +93,27 @@ class Until(WatchCase):
         self.wait_for("awake", output)
         popen.send_signal(signal.SIGSTOP)
         self.leader.kill()  # the node forgets the watcher
+        self.leader.environment["LOCKSTEP_RUNNER_CALL_TIMEOUT"] = "10m"
         self.leader.start()
         self.nodes.settled().ask("cat/1", "act", **{"as": "end"})
         self.flood()
+
+        # The node reports the gap, and goes down before it has answered the next read. The command waits for it.
+        for machine in process.machines(self.leader.data):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(machine, signal.SIGSTOP)
         popen.send_signal(signal.SIGCONT)
+        self.wait_for("looking at cat/1 again", output)
+        self.leader.kill()
+        until(
+            lambda: re.search(r"(?s)looking at.*still trying", output.read_text()),
+            settings.timeout(30),
+            output.read_text,
+        )
+
+        self.leader.start()
         self.assertEqual(popen.wait(settings.timeout(30)), 5)
-        self.assertRegex(output.read_text(), "looking at cat/1 again\n.*its last phase is no longer kept")
+        self.assertIn("its last phase is no longer kept", output.read_text())
 
 
 class Bench(Case):
