@@ -77,6 +77,7 @@ lib_cli = static_library(
   'client/methods.c',
   'client/propose.c',
   'client/query.c',
+  'client/sql_script.c',
   'client/tail.c',
   'client/watch.c',
   'state/ask.c',

@@ -230,6 +230,7 @@ HOMES = {
     "zstd": ["storage/snapshot/compress.c"],
     "quickjs.h": ["extensions/typescript/"],
     "sqlite3.h": [
+        "cli/client/sql_script.c",
         "extensions/sql/include/lockstep/sql.h",
         "extensions/sql/cli/sql_source.c",
         "extensions/sql/tests/bench/statements.c",

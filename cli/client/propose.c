@@ -8,7 +8,8 @@
  *
  * Lines of standard input are pipelined and applied in order. After the first line that could not be applied, no
  * more lines are sent, and its number is printed so that the user can continue from there. A line that the state
- * machine rejects, or that crashes it, fails alone. Thread: main. */
+ * machine rejects, or that crashes it, fails alone. For the state machine `sql`, sql_script.c first joins the lines of a
+ * statement or a transaction, which then count as their first line. Thread: main. */
 #include <errno.h>
 #include <inttypes.h>
 #include <poll.h>
@@ -21,6 +22,7 @@
 #include "base/text.h"
 #include "base/text_reader.h"
 #include "cli/client/input.h"
+#include "cli/client/sql_script.h"
 #include "cli/common/cli.h"
 #include "cli/common/entity_text.h"
 #include "clients/c/call.h"
@@ -32,7 +34,8 @@ static const struct cli_flag flags[] = {
                     "do not open a session; saves a round trip, but a command with an unknown outcome is not retried"},
     [KEY] = {"idempotency-key", "KEY", CLI_KEY_HELP},
     [WHOLE] = {"whole", NULL, "with -, send all of standard input as one command; the default for 'sql'"},
-    [LINES] = {"lines", NULL, "with -, send each line as a command; the default for other state machines"},
+    [LINES] = {"lines", NULL,
+               "with -, send each line as a command, which is the default; for 'sql', each statement or transaction"},
     [BINARY] = {"binary", NULL, "with -, do not read the input as text; only a line feed ends a line"},
     {NULL, NULL, NULL},
 };
@@ -76,11 +79,18 @@ static enum notation_use propose_use(const struct cli *cli)
 
 /* --- one command --- */
 
-#define PROPOSE_LINES_ADVICE "split it into smaller files, or write a command on each line and pass --lines"
+#define PROPOSE_LINES_ADVICE "pass --lines to send it as several commands" WITH_SQL(", or " SQL_DUMP_ADVICE, "")
+
+/* A dump can need features that only an import supports. */
+static void propose_advise_import(void)
+{
+    fputs("  " SQL_DUMP_ADVICE "\n", stderr);
+}
 
 struct propose_run {
     const struct cli *cli;
     enum pb_kind kind;
+    bool is_dump;
     int exit_code;
 };
 
@@ -106,6 +116,7 @@ static void propose_ended(void *context, const struct lockstep_result *answer)
         run->exit_code = cli_fail_result(run->cli, "propose", result);
     } else if (result->code != 0) {
         (void)cli_fail_code("propose", result);
+        if (run->is_dump) propose_advise_import();
     } else {
         print_reply(run->cli, result);
     }
@@ -114,7 +125,7 @@ static void propose_ended(void *context, const struct lockstep_result *answer)
 /* Send one command, and wait for the result. Returns the exit code. */
 static int propose_send(const struct cli *cli, struct lockstep_client *client, struct slice text, const char *key)
 {
-    struct propose_run run = {.cli = cli, .exit_code = EXIT_USAGE};
+    struct propose_run run = {.cli = cli, .is_dump = sql_script_is_dump(text), .exit_code = EXIT_USAGE};
     struct buffer request;
     buffer_open(&request, SIZE_MAX / 4);
 
@@ -164,9 +175,11 @@ struct lines {
     const struct cli *cli;
     struct lockstep_client *client;
     struct text_reader reader;
+    bool is_sql, has_dump;
+    struct sql_script script;                                /* only if is_sql */
     struct unanswered_line unanswered[LINES_UNANSWERED_MAX]; /* a ring */
     bool has_looked, is_notation;                            /* decided once, from the first command */
-    struct buffer requests;                                  /* of the next message, for lines in the notation */
+    struct buffer requests;                                  /* of the next message, for SQL or the notation */
     uint32_t unsent;                           /* the proposals of the next message; they point into the reader */
     bool stopped;                              /* send no more lines */
     int exit_code, input_code;                 /* for the results of the lines; for a failure of the reader */
@@ -193,10 +206,15 @@ static void lines_prepare_progress(struct lines *lines)
     lines->input_bytes = S_ISREG(input.st_mode) ? (uint64_t)input.st_size : 0;
 }
 
+static const char *lines_unit(const struct lines *lines)
+{
+    return lines->is_sql ? "commands" : "lines";
+}
+
 static void lines_show_progress(struct lines *lines)
 {
     char amount[96];
-    snprintf(amount, sizeof amount, "%s lines", show_count(lines->answered));
+    snprintf(amount, sizeof amount, "%s %s", show_count(lines->answered), lines_unit(lines));
     if (lines->refused > 0) text_append(amount, sizeof amount, ", %s rejected", show_count(lines->refused));
 
     /* Assume that the unanswered lines have the average length. */
@@ -297,9 +315,39 @@ static void lines_lost(void *context, int error, const char *text)
     snprintf(lines->lost_text, sizeof lines->lost_text, "%s", text);
 }
 
-/* Add a line to the next message. */
-static void lines_add_proposal(struct lines *lines, struct slice line)
+/* Add a command that begins in this line to the next message. */
+static void lines_add_proposal(struct lines *lines, uint64_t number, struct slice command, enum pb_kind kind)
 {
+    lines->unanswered[(lines->sent + lines->unsent) % LINES_UNANSWERED_MAX] =
+        (struct unanswered_line){.number = number, .kind = kind};
+    lines->proposals[lines->unsent++] =
+        (struct lockstep_proposal){.command = command.data, .command_bytes = command.size, .kind = kind};
+}
+
+/* Add the next statement or transaction. false = none has arrived. */
+static bool lines_take_sql(struct lines *lines)
+{
+    struct slice command;
+    if (!sql_script_take(&lines->script, &lines->reader, &command)) return false;
+    lines->has_dump |= sql_script_is_dump(command);
+
+    /* A message has one command from earlier reads at most, and the lines of one read. */
+    const size_t begin = buffer_count(&lines->requests);
+    const bool fits = buffer_append(&lines->requests, command.data, command.size);
+    lk_assert(fits);
+
+    command = slice_of_bytes(buffer_bytes(&lines->requests) + begin, command.size);
+    lines_add_proposal(lines, lines->script.first_line, command, KIND_PLAIN);
+    return true;
+}
+
+/* Add the next line, unless it is blank. false = none has arrived. */
+static bool lines_take_line(struct lines *lines)
+{
+    struct slice line;
+    if (!text_reader_take(&lines->reader, &line)) return false;
+    if (!lines->reader.is_binary && text_reader_is_blank(line)) return true;
+
     const size_t begin = buffer_count(&lines->requests);
     if (!lines->has_looked) lines->is_notation = entity_text_is_for(lines->client, line);
     lines->has_looked = true;
@@ -311,20 +359,16 @@ static void lines_add_proposal(struct lines *lines, struct slice line)
     if (kind != KIND_PLAIN)
         line = slice_of_bytes(buffer_bytes(&lines->requests) + begin, buffer_count(&lines->requests) - begin);
 
-    lines->unanswered[(lines->sent + lines->unsent) % LINES_UNANSWERED_MAX] =
-        (struct unanswered_line){.number = lines->reader.line_count, .kind = kind};
-    lines->proposals[lines->unsent++] =
-        (struct lockstep_proposal){.command = line.data, .command_bytes = line.size, .kind = kind};
+    lines_add_proposal(lines, lines->reader.line_count, line, kind);
+    return true;
 }
 
 /* Send the lines that have arrived. If the stream is full, the next message waits in lines->proposals. */
 static void propose_send_lines(struct lines *lines, struct lockstep_stream *stream)
 {
     while (!lines->stopped) {
-        struct slice line;
-        while (lines->unsent < LINES_COMMANDS_MAX && text_reader_take(&lines->reader, &line)) {
-            if (lines->reader.is_binary || !text_reader_is_blank(line)) lines_add_proposal(lines, line);
-        }
+        for (bool has_more = true; has_more && lines->unsent < LINES_COMMANDS_MAX;)
+            has_more = lines->is_sql ? lines_take_sql(lines) : lines_take_line(lines);
 
         if (lines->unsent == 0 || lockstep_stream_capacity(stream) == 0) return;
         if (lockstep_stream_send(stream, lines->proposals, lines->unsent, 0) != 0) return;
@@ -337,13 +381,21 @@ static void propose_send_lines(struct lines *lines, struct lockstep_stream *stre
     }
 }
 
-/* Report a failure of the reader once. The earlier lines are still sent and answered. */
+/* Report a failure of the input once. The earlier lines are still sent and answered. */
 static void lines_check_input(struct lines *lines)
 {
-    if (lines->reader.why[0] == 0 || lines->input_code != EXIT_OK) return;
+    const bool reader_has_failed = lines->reader.why[0] != 0, script_has_failed = lines->script.why[0] != 0;
+    if ((!reader_has_failed && !script_has_failed) || lines->input_code != EXIT_OK) return;
 
     show_progress_end(&lines->shown_ns);
-    lines->input_code = input_fail(lines->cli, &lines->reader, "write one command per line");
+    if (!reader_has_failed) {
+        lines->input_code = cli_fail(lines->cli, EXIT_REFUSED, "propose", "", "%s", lines->script.why);
+        return;
+    }
+
+    const char *size_advice = lines->is_sql ? "split it, or " SQL_DUMP_ADVICE : "write one command per line";
+    lines->input_code = input_fail(lines->cli, &lines->reader, size_advice);
+    if (script_has_failed) cli_complain("propose", lines->script.why, "");
 }
 
 /* Whether to give up: lines are waiting, but no leader was found in time. */
@@ -373,7 +425,7 @@ static int lines_loop(struct lines *lines, struct lockstep_stream *stream)
         lines_check_input(lines);
 
         bool all_answered = lines->sent == lines->answered;
-        bool has_input = lines->reader.status == TEXT_READER_OPEN;
+        bool has_input = lines->reader.status == TEXT_READER_OPEN && lines->input_code == EXIT_OK;
         if (all_answered && (lines->stopped || (lines->unsent == 0 && !has_input))) return lines->exit_code;
         if (lines_give_up(lines, stream)) return lines->exit_code;
 
@@ -393,10 +445,16 @@ static int lines_loop(struct lines *lines, struct lockstep_stream *stream)
     }
 }
 
-static int propose_lines(const struct cli *cli, struct lockstep_client *client)
+static int propose_lines(const struct cli *cli, struct lockstep_client *client, bool is_sql)
 {
     static struct lines lines;
-    lines = (struct lines){.cli = cli, .client = client, .heard_ns = cli_now_ns()};
+    lines = (struct lines){.cli = cli, .client = client, .is_sql = is_sql, .heard_ns = cli_now_ns()};
+    if (is_sql && !sql_script_open(&lines.script)) {
+        const int rc = cli_fail(cli, EXIT_USAGE, "--lines", "", "%s", lines.script.why);
+        sql_script_close(&lines.script);
+        return rc;
+    }
+
     buffer_open(&lines.requests, LINES_REQUESTS_BYTES);
     text_reader_open(&lines.reader, STDIN_FILENO, cli->values[BINARY] != NULL);
     lines_prepare_progress(&lines);
@@ -426,11 +484,14 @@ static int propose_lines(const struct cli *cli, struct lockstep_client *client)
     if (lines.input_code != EXIT_OK && rc != EXIT_UNKNOWN) rc = lines.input_code;
 
     if (!cli->json || rc != EXIT_OK) {
-        fprintf(stderr, "%s of %s lines applied", show_count(lines.applied), show_count(lines.sent));
+        fprintf(stderr, "%s of %s %s applied", show_count(lines.applied), show_count(lines.sent), lines_unit(&lines));
         if (lines.refused > 0) fprintf(stderr, ", %s rejected by the state machine", show_count(lines.refused));
         fputc('\n', stderr);
     }
 
+    if (rc != EXIT_OK && rc != EXIT_UNKNOWN && lines.has_dump) propose_advise_import();
+
+    if (is_sql) sql_script_close(&lines.script);
     buffer_close(&lines.requests);
     text_reader_close(&lines.reader);
     return rc;
@@ -455,13 +516,14 @@ static int propose_check_flags(const struct cli *cli, const char *key)
 static int propose_input(const struct cli *cli, struct lockstep_client *client, const char *key)
 {
     if (cli->values[WHOLE] != NULL) return propose_one(cli, client, key);
-    if (cli->values[LINES] != NULL) return propose_lines(cli, client);
 
     /* A line of an SQL script can be valid alone and mean something else, such as a DELETE without its WHERE. */
     struct lockstep_result result;
     struct lockstep_status status;
     if (lockstep_status_wait(client, 0, &result, &status) != 0) return cli_fail_result(cli, "propose", &result);
-    return strcmp(status.machine, "sql") == 0 ? propose_one(cli, client, key) : propose_lines(cli, client);
+
+    const bool is_sql = strcmp(status.machine, "sql") == 0;
+    return is_sql && cli->values[LINES] == NULL ? propose_one(cli, client, key) : propose_lines(cli, client, is_sql);
 }
 
 static int propose_run(struct cli *cli)
@@ -501,8 +563,8 @@ const struct command command_propose = {
                "rejects, or that crashes the state machine and is skipped, does not stop the following lines. "
                "If you redirect the replies to a file, the terminal shows the progress.\n"
                "With --whole, all of standard input is one command. That is the default for the state machine 'sql', "
-               "so that a script is one transaction. To load more rows than fit in a command, write one statement "
-               "on each line, and pass --lines.\n"
+               "so that a script is one transaction. To load more rows than fit in a command, pass --lines. Each "
+               "statement, up to its semicolon, is then a command, and so is everything from BEGIN to COMMIT.\n"
                "The input is UTF-8, with or without a byte order mark, and with LF or CRLF. Blank lines are skipped. "
                "Sending stops before a line that is not text, or that is longer than 2 MiB. With --binary, every "
                "line is sent unchanged, and with --binary --whole every byte.\n"

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sql_source.c - see sql_source.h. This is the binary's only use of SQLite.
+/* sql_source.c - see sql_source.h.
  *
  * Closing any descriptor of a file releases the process's locks on it. So once SQLite holds its lock, the pages are
  * read through SQLite's own descriptor. */

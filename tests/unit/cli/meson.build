@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-foreach name : ['entity_text', 'output']
+foreach name : ['entity_text', 'output'] + (get_variable('has_sql', false) ? ['sql_script'] : [])
   test(
     'cli_' + name,
     executable('test_cli_' + name, 'test_' + name + '.c', dependencies: [dep_cli, dep_unit]),

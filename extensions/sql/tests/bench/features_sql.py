@@ -11,7 +11,7 @@ STATEMENT_ROWS = 1000
 def insert_rows(bench: Workbench) -> None:
     def insert(first: int) -> str:
         numbers = range(first, min(first + STATEMENT_ROWS, bench.count))
-        return "INSERT INTO notes VALUES " + ", ".join(f"({number}, '{number:080}')" for number in numbers)
+        return "INSERT INTO notes VALUES " + ", ".join(f"({number}, '{number:080}')" for number in numbers) + ";"
 
     bench.start("sql")
     bench.write("statements", map(insert, range(0, bench.count, STATEMENT_ROWS)))

@@ -379,7 +379,7 @@ class InACluster(SqlCase):
         self.nodes.start().settled()
         self.lockstep("propose", "CREATE TABLE log(id INTEGER PRIMARY KEY, at, angle, noise)")
         client = self.background(self.command("propose", "--lines", "-", "--timeout", f"{settings.timeout(120)}s"))
-        insert = "INSERT INTO log VALUES(NULL, julianday(), sin(random()), randomblob(30000))"
+        insert = "INSERT INTO log VALUES(NULL, julianday(), sin(random()), randomblob(30000));"
         kills, inserts = settings.by_length(2, 3, 40), 20
 
         for turn in range(kills):
@@ -387,8 +387,8 @@ class InACluster(SqlCase):
             self.random.choice(self.nodes.nodes).read(b"SELECT random(), count(*) FROM log")
             for _ in range(inserts):
                 statement = random_statement(self.random)
-                request = f"BEGIN; {statement}; COMMIT"  # after a rejection, a bare DROP TABLE would stop the client
-                print(insert, "SELEC" if statement.startswith("SELECT") else request, sep="\n", file=client.stdin)
+                request = f"BEGIN; {statement}; COMMIT;"  # after a rejection, a bare DROP TABLE would stop the client
+                print(insert, "SELEC;" if statement.startswith("SELECT") else request, sep="\n", file=client.stdin)
             client.stdin.flush()
 
             victim.kill()

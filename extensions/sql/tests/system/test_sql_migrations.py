@@ -87,6 +87,34 @@ class Scripts(SqlCase):
         self.lockstep("propose", "--lines", "-", stdin=insert * 20)
         self.assertEqual(self.lockstep("query", "SELECT count(*) FROM customer"), "22\n")
 
+    def test_lines_never_run_a_part_of_a_statement_or_of_a_transaction(self):
+        self.nodes = self.cluster(nodes=1, machine="sql")
+        self.nodes.start().settled()
+        self.lockstep("propose", f"{SHOP}; {ROWS}")
+
+        def load(script, code=0):
+            content = script if isinstance(script, bytes) else script.encode()
+            output = self.lockstep("propose", "--lines", "-", stdin=content, code=code)
+            self.assertEqual(self.lockstep("query", "SELECT count(*) FROM purchase"), "2\n", script[:200])
+            return output
+
+        script = "-- it's first\nDELETE·FROM purchase\nWHERE id = 9; -- none\n/*\nDROP TABLE purchase;\n*/\nSELECT 1;\n"
+        self.assertEqual(load(saved.clean(script)), "\nok\n\n\n\n\n1\n2 of 2 commands applied\n")
+        load(saved.at_worst(script))
+
+        delete = "DELETE FROM purchase;\n"
+        self.assertIn("nothing from line 2 on was sent", load("SELECT 1;\nDELETE FROM purchase", 5))
+        self.assertIn("1 of 1 commands", load(f"SELECT 1;\nBEGIN;\n{delete}".encode() + b"\xe9\nCOMMIT;\n", 2))
+        self.assertIn("2 of 2 commands", load(f"BEGIN;\n{delete}DELETE FROM missing;\nCOMMIT;\nSELECT 1;\n", 5))
+        load("PRAGMA foreign_keys = OFF;\nDELETE FROM customer;\n")
+
+        # A dump may be too large for a command, for a line or for a message, or use what only an import supports.
+        row = f"INSERT INTO customer(name) VALUES('{'x' * 100_000}');\n"
+        for rest in row * 20, row * 50, row.replace("x", "x" * 30), "PRAGMA writable_schema=ON;\n":
+            dump = f"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n{delete}{rest}COMMIT;\n"
+            self.assertIn("import sql", load(dump, 5))
+            self.assertIn("import sql", self.lockstep("propose", "-", stdin=dump.encode(), code=5))
+
     def test_show_takes_an_id_as_list_prints_it(self):
         self.nodes = self.cluster(nodes=1, machine="sql")
         self.nodes.start().settled()

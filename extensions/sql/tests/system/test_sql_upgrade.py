@@ -103,7 +103,8 @@ class StoredSql(Stored):
 
     def propose(self, lines):
         """Since 0.6, all input is one request by default."""
-        super().propose(lines, *(["--lines"] if self.format >= 600 else []))
+        statements = [f"{line.rstrip(';')};" for line in lines]
+        super().propose(statements, *(["--lines"] if self.format >= 600 else []))
 
     def fill(self):
         self.propose([SCHEMA, *(f"INSERT INTO customers VALUES({n}, '{value_of(n) * 20}')" for n in range(200))])

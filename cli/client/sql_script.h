@@ -1,0 +1,43 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* sql_script.h - joins the lines of an SQL script into commands that are safe to run alone, for `propose --lines`.
+ *
+ * A command ends at the end of a line, outside any statement and any transaction. Foreign keys are turned on again for
+ * each command, so it does not end while the script has turned them off, either. Thread: main. */
+#ifndef LOCKSTEP_CLI_CLIENT_SQL_SCRIPT_H
+#define LOCKSTEP_CLI_CLIENT_SQL_SCRIPT_H
+
+#include "base/text_reader.h"
+
+#define SQL_DUMP_ADVICE "load an SQL dump with 'lockstep import sql'"
+
+struct sql_script {
+    uint64_t first_line; /* of the command that was taken last, or that is unfinished */
+    char why[256];       /* after a failure, "problem; advice"; else "" */
+
+    /* The other members are private. */
+    struct sqlite3 *parser;
+    struct buffer command;    /* the complete statements of the next command */
+    struct buffer statements; /* the lines after them */
+    bool was_taken;           /* `command` has been handed out */
+
+    /* What the statements in `command` have left open. */
+    uint64_t begin_count;
+    uint64_t savepoint_count; /* of those that have the name of the outermost one */
+    char *savepoint;
+    bool ignores_foreign_keys;
+};
+
+/* Returns false, with the reason in script->why. The caller closes the script in any case. */
+bool sql_script_open(struct sql_script *script);
+
+void sql_script_close(struct sql_script *script);
+
+/* Take the next command whose lines have arrived, and never block. Returns false if there is none. If the reader ends
+ * within a command, that is a failure. No command follows a failure.
+ * ret  at most TEXT_READER_BYTES_MAX bytes; valid until the next call */
+bool sql_script_take(struct sql_script *script, struct text_reader *reader, struct slice *ret);
+
+/* Whether the text begins like the output of sqlite3's `.dump`. */
+bool sql_script_is_dump(struct slice text);
+
+#endif
