@@ -82,11 +82,9 @@ int config_complain(const struct config *config, struct config_place place, stru
 
 #define fail_at(p, place, ...) config_complain((p)->config, place, (p)->error, __VA_ARGS__)
 
-/* The character at `at`, which parser_normalize() has checked; 0 = the end. */
-static uint32_t parser_character(const struct parser *p)
+/* The code point of a UTF-8 character that has this many bytes; 0 for none. */
+static uint32_t character_decode(const uint8_t *at, size_t bytes)
 {
-    const uint8_t *at = (const uint8_t *)p->at;
-    size_t bytes = p->at < p->end ? text_utf8_bytes(at, (size_t)(p->end - p->at)) : 0;
     if (bytes < 2) return bytes == 1 ? at[0] : 0;
 
     /* The first byte has 7 - bytes bits of the code point, and each further byte has six. */
@@ -95,19 +93,32 @@ static uint32_t parser_character(const struct parser *p)
     return code;
 }
 
-/* Reject a character that an editor shows as nothing or as a space. Such characters come with text copied from a web
- * page, and make a wrong line look right. Returns 0 or EINVAL. */
-static int refuse_invisible(struct parser *p)
+/* Whether an editor shows this character as nothing or as a space. */
+static bool character_is_invisible(uint32_t code)
 {
     static const uint16_t ranges[][2] = {{0x80, 0xa0},     {0xad, 0xad},     {0x2000, 0x200f}, {0x2028, 0x202f},
                                          {0x205f, 0x206f}, {0x3000, 0x3000}, {0xfeff, 0xfeff}};
 
-    uint32_t code = parser_character(p);
     for (size_t i = 0; i < sizeof ranges / sizeof *ranges; i++)
-        if (code >= ranges[i][0] && code <= ranges[i][1])
-            return fail_at(p, place_of(p, p->at),
-                           "the invisible character U+%04X is not supported; delete it, or type a plain space", code);
-    return 0;
+        if (code >= ranges[i][0] && code <= ranges[i][1]) return true;
+    return false;
+}
+
+/* The character at `at`, which parser_normalize() has checked; 0 = the end. */
+static uint32_t parser_character(const struct parser *p)
+{
+    const uint8_t *at = (const uint8_t *)p->at;
+    return character_decode(at, p->at < p->end ? text_utf8_bytes(at, (size_t)(p->end - p->at)) : 0);
+}
+
+/* Reject an invisible character. Such characters come with text copied from a web page, and make a wrong line look
+ * right. Returns 0 or EINVAL. */
+static int refuse_invisible(struct parser *p)
+{
+    uint32_t code = parser_character(p);
+    if (!character_is_invisible(code)) return 0;
+    return fail_at(p, place_of(p, p->at),
+                   "the invisible character U+%04X is not supported; delete it, or type a plain space", code);
 }
 
 /* Like refuse_invisible(), and also reject typographic quotation marks. */
@@ -680,4 +691,20 @@ const char *config_type_name(enum config_type type)
     case CONFIG_TABLE: return "a table";
     }
     lk_unreachable();
+}
+
+void config_write_string(FILE *file, const char *text)
+{
+    fputc('"', file);
+    for (size_t left = strlen(text), bytes = 0; left > 0; text += bytes, left -= bytes) {
+        bytes = text_utf8_bytes((const uint8_t *)text, left);
+        lk_assert(bytes > 0);
+        const uint32_t code = character_decode((const uint8_t *)text, bytes);
+
+        if (code < ' ' || code == 0x7f || character_is_invisible(code))
+            fprintf(file, "\\u%04X", code);
+        else
+            fprintf(file, "%s%.*s", code == '"' || code == '\\' ? "\\" : "", (int)bytes, text);
+    }
+    fputc('"', file);
 }

@@ -14,6 +14,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <stdio.h>
 
 #include "base/slice.h"
 
@@ -88,5 +89,9 @@ const char *config_type_name(enum config_type type);
 /* Fill error with the place and a formatted `problem; advice`. Returns LOCKSTEP_EINVAL. */
 int config_complain(const struct config *config, struct config_place place, struct config_error *error,
                     const char *format, ...) __attribute__((format(printf, 4, 5)));
+
+/* Write a UTF-8 text as a "basic" string, with an escape for each character that config_parse() would reject. The
+ * caller checks ferror(). */
+void config_write_string(FILE *file, const char *text);
 
 #endif

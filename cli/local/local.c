@@ -329,8 +329,8 @@ static int local_open_shard(struct local *local, const char *machine, char why[C
     const uint32_t port = (uint32_t)atoi(strrchr(first->nodes[0].client, ':') + 1);
     snprintf(directory, sizeof directory, "%s/shard%" PRIu32, first->directory, local->count + 1);
 
-    /* An empty directory counts as new. rmdir() fails for any other. */
-    const bool is_new = access(directory, F_OK) != 0 || rmdir(directory) == 0;
+    /* An empty directory counts as new, and so does one that a failed start has left. rmdir() fails for the latter. */
+    const bool is_new = rmdir(directory) == 0 || !cluster_exists(directory);
     const bool is_surplus = local->wanted != 0 && local->count >= local->wanted;
     if (is_new && (machine == NULL || local->count >= local->wanted)) return LOCKSTEP_ENOTFOUND;
     if (is_surplus)
@@ -474,6 +474,7 @@ static int local_run_clusters(const struct cli *cli, struct local *local, int si
     bool is_late = false;
     for (uint32_t i = 0; i < local->count; i++)
         is_late |= cluster_stop(&local->clusters[i], LOCAL_STOP_MS) == LOCKSTEP_ETIMEDOUT;
+    for (uint32_t i = 0; rc != EXIT_OK && i < local->count; i++) cluster_discard_unused(&local->clusters[i]);
     if (rc == EXIT_OK && is_late)
         rc = cli_fail(cli, EXIT_FAILED, "local", "check the logs", "a node did not stop in time and was killed");
     return rc;

@@ -119,19 +119,6 @@ static int cluster_set_variables(const struct local_cluster *cluster, char why[C
 
 /* --- the file --- */
 
-static void write_quoted(FILE *file, const char *text)
-{
-    fputc('"', file);
-    for (; *text != 0; text++) {
-        if (*text == '"' || *text == '\\') fputc('\\', file);
-        if ((unsigned char)*text < ' ' || *text == 0x7f)
-            fprintf(file, "\\u%04X", (unsigned)*text);
-        else
-            fputc(*text, file);
-    }
-    fputc('"', file);
-}
-
 static int write_config(const struct local_cluster *cluster, const struct cluster_options *options,
                         char why[CLUSTER_WHY_BYTES_MAX])
 {
@@ -147,9 +134,9 @@ static int write_config(const struct local_cluster *cluster, const struct cluste
     if (file == NULL) goto fail;
 
     fputs("# The same file for every node: lockstep serve --config THIS --node NAME\ncluster = ", file);
-    write_quoted(file, options->name);
+    config_write_string(file, options->name);
     fputs("\nmachine = ", file);
-    write_quoted(file, cluster->machine);
+    config_write_string(file, cluster->machine);
     fprintf(file, "\ndurability = \"%s\"\n", options->durability != NULL ? options->durability : "fsync");
     fputs("allow_shards = true\n", file);
     if (options->snapshot_after != NULL)
@@ -361,6 +348,11 @@ bool cluster_has_no_data(const struct local_cluster *cluster)
         if (access(path, F_OK) == 0) return false;
     }
     return true;
+}
+
+void cluster_discard_unused(const struct local_cluster *cluster)
+{
+    if (!cluster->was_there && cluster_has_no_data(cluster)) (void)unlink(cluster->config);
 }
 
 /* In a forked child, execute lockstep with these arguments, and append its output to `log`. Never returns.

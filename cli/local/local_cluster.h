@@ -76,6 +76,10 @@ bool cluster_exists(const char *directory);
 /* Whether no node has a log. Only then is it safe to bootstrap, because a single empty directory may mean lost data. */
 bool cluster_has_no_data(const struct local_cluster *cluster);
 
+/* Call after the nodes have stopped. If they never ran with a file that this run has written, remove that file, so that
+ * the next run may have other flags. The nodes' log files stay. */
+void cluster_discard_unused(const struct local_cluster *cluster);
+
 /* Run a command of this program in a process group of its own, with the descriptor `errors` as its only output. `words`
  * ends with NULL. Returns the pid, for the caller to wait for; 0 = fork() failed. */
 pid_t cluster_spawn(const char *const *words, int errors);
