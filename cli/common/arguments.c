@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/signalfd.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/clock.h"
@@ -223,6 +224,15 @@ int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_
     return cli_fail(cli, EXIT_USAGE, cli_flag_name(cli, flag), "give " TEXT_DURATION_FORM,
                     "'%.60s' is not a duration from %s to %s", cli->values[flag], show_duration(min_ns),
                     show_duration(max_ns));
+}
+
+int cli_reject_ignored_file(const struct cli *cli, const char *advice)
+{
+    struct stat input;
+    const bool is_file = fstat(STDIN_FILENO, &input) == 0 && S_ISREG(input.st_mode) && input.st_size > 0;
+    if (!is_file || lseek(STDIN_FILENO, 0, SEEK_CUR) != 0) return EXIT_OK;
+
+    return cli_fail(cli, EXIT_USAGE, cli->command->name, advice, "the file on standard input would be ignored");
 }
 
 int cli_confirm(const struct cli *cli, int flag, const char *cluster)

@@ -206,6 +206,11 @@ int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_
  * The text is added to `to`. */
 void cli_join_words(const struct cli *cli, struct buffer *to);
 
+/* For a command that uses a default in place of its input: reject a file on standard input, which it would ignore. A
+ * loop such as `while read` has already read from its file, so that is accepted, and so are pipes and terminals.
+ * Returns EXIT_OK, or EXIT_USAGE after printing the error. Reads nothing. */
+int cli_reject_ignored_file(const struct cli *cli, const char *advice);
+
 /* Let the user confirm a risky step with the cluster's name: as the value of this flag, or typed at a terminal.
  * Returns EXIT_OK, or EXIT_REFUSED after printing the error. */
 int cli_confirm(const struct cli *cli, int flag, const char *cluster);

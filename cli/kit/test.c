@@ -160,6 +160,7 @@ static int test_open(struct machine_test *test, const struct cli *cli)
     if (rc == EXIT_OK) rc = test_choose_probes(test);
 
     if (rc == EXIT_OK && cli->word_count > 1) rc = test_read_script(test, cli->words[1]);
+    if (rc == EXIT_OK && cli->word_count == 1) rc = cli_reject_ignored_file(cli, "pass - after the plugin to read it");
     if (rc == EXIT_OK && cli->word_count == 1 && test->machine.info.type_count == 0)
         rc = cli_fail(cli, EXIT_USAGE, cli->words[0],
                       test->machine.service != NULL

@@ -430,7 +430,10 @@ static const struct cli_flag flags[] = {
 static int config_check_run(struct cli *cli)
 {
     static struct checker c; /* large */
+    if (cli->values[SERVE_CONFIG] == NULL && cli_reject_ignored_file(cli, "name the file with --config") != EXIT_OK)
+        return EXIT_USAGE;
     if (cli->values[SHOW] != NULL) return config_show_run(cli);
+
     int code = serve_options_read(cli, &c.options);
     if (code != EXIT_OK) return code;
 

@@ -276,6 +276,8 @@ static int replay_run(struct cli *cli)
 
     int code = replay_reject_until(cli, FLAG_UNTIL);
     if (code == EXIT_OK) code = replay_check_flags(cli);
+    if (code == EXIT_OK && cli->word_count == 0 && cli->to == NULL && cli->values[FLAG_BEFORE] == NULL)
+        code = cli_reject_ignored_file(cli, "name a backup as an argument, or open a prompt with --before");
     if (code == EXIT_OK)
         code = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &r->call_timeout_ns);
     if (code == EXIT_OK && cli->values[FLAG_MACHINE] != NULL) {

@@ -51,6 +51,10 @@ int entity_ask(const struct cli *cli, enum notation_use use, const char *key)
     if (cli->word_count > 2 && strpbrk(cli->words[2], "={") == NULL)
         return cli_fail(cli, EXIT_USAGE, name, example, "'%.60s' is not NAME=VALUE", cli->words[2]);
 
+    if (cli->word_count == 2 &&
+        cli_reject_ignored_file(cli, "pass the fields as an argument: \"$(cat FILE)\", or '{}' for none") != EXIT_OK)
+        return EXIT_USAGE;
+
     char *text = entity_text_from_words(cli->words + 1, cli->word_count - 1, why);
     if (text == NULL) return cli_fail(cli, EXIT_USAGE, name, "", "%s", why);
 

@@ -87,6 +87,27 @@ class Streams(TextCase):
         for words in "propose --whole a", "propose --lines a", "query --binary a", "propose --whole --lines -":
             self.ask(*words.split(), code=2)
 
+    def test_a_redirected_file_is_never_ignored_in_favour_of_a_default(self):
+        def run(script):
+            command = ["sh", "-c", script, settings.PROGRAM, settings.BUILD / "kv.so"]
+            environment = {"LOCKSTEP_ENDPOINTS": self.endpoint}
+            return process.run(command, settings.timeout(60), environment, self.directory)
+
+        self.file("input").write_text("a\nb\n")
+        self.file("empty").touch()
+        commands = ["call Fill", "call", "ask order/1 place", "show order/1 total", "config check"]
+        for words in *commands, 'machine test "$1"', "machine replay":
+            code, _, errors = run(f'"$0" {words} <input')
+            self.assertEqual((code, "would be ignored" in errors), (2, True), errors)
+
+        for script in (
+            '"$0" call Fill <empty',
+            '"$0" call Fill {} <input',
+            'cat input | "$0" call Fill',
+            'while read -r line; do "$0" call Fill; done <input',
+        ):
+            self.assertNotIn("would be ignored", run(script)[2])
+
     def test_lists_of_endpoints(self):
         """Only the last endpoint works, as after a failover."""
         self.ask("propose", "put a 1")
@@ -190,8 +211,13 @@ class Files(TextCase):
 
 class Output(TextCase):
     def test_local_writes_any_path_into_its_configuration(self):
-        plugin = shutil.copy(settings.BUILD / "kv.so", self.file('a "b" \\ é\n\x1b\x7f.so'))
+        plugin = shutil.copy(
+            settings.BUILD / "kv.so", self.file('a "b" \\ é\n\x1b\x7f\x85\xa0\u200c\u3000\ufeff“😀.so')
+        )
         words = ["local", "--nodes", "1", "--port", ports.free_base(), "--dir", self.file("data"), "--machine"]
+        self.file("empty.so").touch()
+        self.lockstep(*words, self.file("empty.so"), code=2)  # leaves no file that a second attempt would contradict
+
         local = process.start([settings.PROGRAM, *words, plugin], self.file("local.out"))
         self.addCleanup(process.end, local)
         until(lambda: "writable" in self.file("local.out").read_text(), settings.timeout(30), "writable")
