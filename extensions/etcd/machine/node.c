@@ -129,7 +129,8 @@ void etcd_serve_authenticate(struct etcd *etcd, struct lockstep_bytes bytes)
     if (etcd_read(etcd, bytes, "bb", &request)) (void)etcd_refuse(etcd, ETCD_AUTH_NOT_ENABLED);
 }
 
-/* This is a linearizable query, so it only runs at a node that has a quorum. */
+/* This is a linearizable query, so it only runs at a node that has a quorum. For /health?serializable=true, the node
+ * makes it a local query. */
 void etcd_serve_health(struct etcd *etcd, struct lockstep_bytes bytes)
 {
     struct etcd_message request;

@@ -103,6 +103,7 @@ struct call {
     bool may_retry;            /* false: the client retries, and wants each error immediately */
     bool may_split;            /* ProposeStream may answer one message with several responses */
     bool names_cluster;        /* the gRPC response has the metadata lockstep-cluster-id (SV27) */
+    bool reads_locally;        /* a query of a service needs no quorum */
     bool asked;                /* the first message has arrived */
     bool half_closed;          /* the last message has arrived */
     bool may_be_applied;       /* an earlier attempt, or an earlier unanswered command, may be in the log */

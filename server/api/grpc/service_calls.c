@@ -362,7 +362,8 @@ static int service_call_ask_step(struct service_call *service_call, const struct
      * previous step, which min_index ensures without a round trip to the leader (H14). No cluster id is passed,
      * because the runner checks the id as part of `origin`. */
     enum node_consistency consistency = message != NULL ? NODE_FOLLOWER : NODE_BOUNDED_STALE;
-    if (service_call->kind == LOCKSTEP_METHOD_NODE_QUERY || service_call->rest_bytes > 0) consistency = NODE_LOCAL;
+    if (service_call->kind == LOCKSTEP_METHOD_NODE_QUERY || call->reads_locally || service_call->rest_bytes > 0)
+        consistency = NODE_LOCAL;
 
     const struct node_query query = {.kind = COMMAND_CALL,
                                      .client = quota_name(call->connection->quota),

@@ -521,6 +521,21 @@ static void http_call_begin_plain(struct http_call *http_call, const struct http
     pool_give(&http_call->connection->budget, message);
 }
 
+/* etcd's health probe is the only method with parameters. `exclude` names alarms, of which lockstep raises none, and
+ * etcd accepts any others. The node serves them, because a method gets only its request's body. */
+static bool http_method_is_etcd_probe(const struct service_method *method)
+{
+    return method != NULL && strcmp(method->path, "/etcdserverpb.Http/Health") == 0;
+}
+
+/* A liveness probe asks only about this node, so that the loss of the quorum does not get every node restarted. */
+static bool http_probe_is_local(const struct http1_request *request)
+{
+    for (struct slice rest = {request->query, request->query_bytes}; rest.size > 0;)
+        if (slice_is(slice_split(&rest, '&'), "serializable=true")) return true;
+    return false;
+}
+
 /* Begin a call of a service method, and send the body to the JSON thread. The method runs once the body is
  * converted. */
 static void http_call_begin_json(struct http_call *http_call, const struct http1_request *request,
@@ -533,6 +548,7 @@ static void http_call_begin_json(struct http_call *http_call, const struct http1
     /* Open the call first, so that only permitted requests reach the transcoder. */
     struct call *call = http_call_call_open(http_call, request, method->path);
     if (call == NULL) return;
+    call->reads_locally = http_probe_is_local(request);
 
     struct json_thread *thread = http_call_thread(api, 0);
     if (thread != NULL && json_method_take(thread, node_service(api->node), method, &job->method))
@@ -591,7 +607,7 @@ static void http_call_begin(struct http_call *http_call, const struct http1_requ
         text_append(http_call->headers, sizeof http_call->headers, "Allow: %s%s%s%s\r\n", takes_get ? "GET" : "",
                     takes[HTTP1_HEAD] ? ", HEAD" : "", takes_get && takes[HTTP1_POST] ? ", " : "",
                     takes[HTTP1_POST] ? "POST" : "");
-    } else if (request->query_bytes > 0) {
+    } else if (request->query_bytes > 0 && !http_method_is_etcd_probe(method)) {
         http_call_fail(http_call, GRPC_INVALID_ARGUMENT, "this path has no parameters; send the request as the body",
                        true);
     } else if (method != NULL) {

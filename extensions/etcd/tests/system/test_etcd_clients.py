@@ -5,6 +5,8 @@ import json
 import queue
 import re
 import subprocess
+import urllib.error
+import urllib.request
 
 import etcd3
 import etcd3gw
@@ -125,6 +127,23 @@ class Etcdctl(Case):
         self.assertRegex(str(node.get("/v2/keys")), "404.*only the v3 API")
         self.assertRegex(str(node.get("/v3/auth/status")), '200.*},"authRevision":"1"}')
 
+    def check_probes(self):
+        """The probes of kubeadm. This stops the quorum."""
+        node, *others = self.nodes.nodes
+        startup, liveness = "/health?serializable=false", "/health?exclude=NOSPACE&serializable=true"
+        for path in "/health", startup, liveness:
+            self.assertEqual(node.get(path), (200, '{"health":"true"}\n'))
+        self.assertEqual(node.get("/version?serializable=true")[0], 400)
+
+        for other in others:
+            other.kill()
+        until(lambda: node.readyz()[0] != 200, SECONDS, "the node notices")
+        self.assertEqual(node.get(liveness)[0], 200)
+
+        url = f"http://{node.client_endpoint}{startup}"
+        with self.assertRaises(urllib.error.HTTPError):
+            urllib.request.urlopen(urllib.request.Request(url, headers={"Grpc-Timeout": "200m"}), timeout=SECONDS)
+
     def check_all(self, scheme):
         self.check_keys()
         self.check_leases()
@@ -139,6 +158,7 @@ class Etcdctl(Case):
         self.connect(cluster)
         self.check_all("http")
         self.check_unserved()
+        self.check_probes()
 
     def test_the_metrics_have_the_figures_of_the_store_also_after_a_restart(self):
         def wait_for_figures():
