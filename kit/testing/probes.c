@@ -965,8 +965,8 @@ const struct probe probes[] = {
      "Or leave both functions out: then commands wait while snapshot_write() runs.",
      NEEDS_PLAIN, .passes = probe_snapshots, .snapshots = SAMPLES_MAX, .frozen_interactions = FROZEN_INTERACTIONS},
     {"snapshots", "with a snapshot that is written in a fork",
-     "With snapshot_in_fork, snapshot_write() runs in a copy of the process. That copy has no other threads, and sees\n"
-     "later commands in MAP_SHARED memory. Use neither, or remove snapshot_in_fork.",
+     "With snapshot_in_fork, snapshot_write() runs in a copy of the process. That copy has no other threads.\n"
+     "Do not depend on them or on their locks, or remove snapshot_in_fork.",
      NEEDS_FORK, .passes = probe_snapshots, .snapshots = 3, .frozen_interactions = FROZEN_INTERACTIONS,
      .setup.forks_snapshots = true},
     {"quota", "with calls that the quota rolls back",

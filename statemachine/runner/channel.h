@@ -135,6 +135,7 @@ enum runner_flag {
     RUNNER_HASH_CHANGED = 1 << 16,  /* in a dry run: a plain state of the same version text has another hash() now */
     RUNNER_FORKS = 1 << 17,         /* snapshots are normally written in a fork */
     RUNNER_FORK_FAILED = 1 << 18,   /* the last such fork has failed; `fork_failure` is set */
+    RUNNER_FORK_KILLED = 1 << 19,   /* with RUNNER_FORK_FAILED: by a signal from outside */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */

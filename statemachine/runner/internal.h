@@ -383,6 +383,9 @@ void runner_switch_channel(struct runner *runner, struct channel_board *board);
 bool runner_readers_step(struct runner *runner, bool may_start);
 void runner_readers_close(struct runner *runner);
 
+/* How many channels are mapped, for readers and for a snapshot's fork. */
+unsigned runner_readers_count_channels(const struct runner *runner);
+
 /* rehearsal.c; for the state machine thread */
 /* Whether a command would have no effect outside its reader. channel_count: as for reader_ops.is_isolated(). */
 bool runner_may_rehearse(const struct runner *runner, unsigned channel_count);

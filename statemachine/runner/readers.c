@@ -192,12 +192,17 @@ static struct reply readers_queue(struct runner *runner, enum reader_use use)
     return (struct reply){.is_partial = true};
 }
 
-struct reply runner_readers_queue_rehearsal(struct runner *runner)
+unsigned runner_readers_count_channels(const struct runner *runner)
 {
     unsigned channel_count = runner->fork.channel.board != NULL;
     for (const struct deferred_query *query = runner->readers.queries; query != NULL; query = query->next)
         channel_count += query->channel.board != NULL;
+    return channel_count;
+}
 
+struct reply runner_readers_queue_rehearsal(struct runner *runner)
+{
+    const unsigned channel_count = runner_readers_count_channels(runner);
     return runner_may_rehearse(runner, channel_count) ? readers_queue(runner, READER_FOR_REHEARSAL) : (struct reply){0};
 }
 

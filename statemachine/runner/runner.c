@@ -852,7 +852,7 @@ static void runner_start(struct runner *runner)
     /* Set the flags last. Once the node sees RUNNER_STARTED, it relies on everything published above. */
     unsigned flags = RUNNER_STARTED;
     if (runner->table.hash != NULL) flags |= RUNNER_HAS_HASH;
-    if (runner->table.snapshot_begin == NULL) flags |= snapshot_fork_is_used(runner) ? RUNNER_FORKS : RUNNER_SPOOLS;
+    if (runner->table.snapshot_begin == NULL) flags |= snapshot_fork_flags(runner);
     if (runner->env.log_at != NULL) flags |= RUNNER_MAPS_LOG;
     if (runner->runtime->kind == RUNTIME_ENTITIES) flags |= RUNNER_HAS_ENTITIES;
     if (runner->runtime->kind != RUNTIME_NONE) flags |= RUNNER_HAS_RUNTIME;

@@ -8,7 +8,8 @@
  * Like a reader, the fork has a channel of its own for its log lines, its metrics and its result. The pipe carries only
  * the bytes. It makes the fork wait for a slow disk, and its end tells the writer thread that the fork is gone.
  *
- * A fork that fails costs only its snapshot. The cause may recur, so the next snapshot is spooled. */
+ * A fork that fails costs only its snapshot. The cause may recur, so the next snapshot is spooled. So is every snapshot
+ * of a state machine that has shared memory, which later commands would change under the fork. */
 #include "statemachine/runner/snapshot_fork.h"
 
 #include <errno.h>
@@ -85,7 +86,7 @@ static void snapshot_fork_main(struct runner *runner, struct channel_board *boar
         .interface = {.size = sizeof writer.interface, .write = fork_writer_write}, .runner = runner, .pipe = pipe};
     runner_switch_channel(runner, board);
 
-    /* The kit applies commands before it asks for the bytes, so a state in shared memory always shows them. */
+    /* The kit applies commands before it asks for the bytes, so a state that is not frozen always shows them. */
     while (!board->state_ready) park_sleep(&board->reader_park, UINT64_MAX);
 
     ops->set_alarm(runner->setup.reader_timeout_ns);
@@ -99,21 +100,35 @@ static void snapshot_fork_main(struct runner *runner, struct channel_board *boar
 
 /* --- in the runner --- */
 
-bool snapshot_fork_is_used(const struct runner *runner)
+static bool snapshot_fork_is_used(const struct runner *runner)
 {
     /* No client waits for a dry run, and its spool measures the pause of the upgrade. */
     return runner->table.snapshot_in_fork != 0 && runner->env.snapshot_forks != NULL && !runner->setup.is_dry_run;
 }
 
-/* Show the node why the last fork has failed. The text stays until a fork succeeds. */
-static const char *snapshot_fork_fail(struct runner *runner, const char *why)
+static bool snapshot_fork_would_tear(const struct runner *runner)
+{
+    const struct reader_ops *ops = runner->env.snapshot_forks;
+    return ops->shares_memory(ops->context, runner_readers_count_channels(runner));
+}
+
+unsigned snapshot_fork_flags(const struct runner *runner)
+{
+    if (!snapshot_fork_is_used(runner)) return RUNNER_SPOOLS;
+    return snapshot_fork_would_tear(runner) ? RUNNER_FORKS | RUNNER_SPOOLS : RUNNER_FORKS;
+}
+
+/* Show the node why the last fork has failed. The text stays until a fork succeeds.
+ * cause  RUNNER_FORK_KILLED, or 0 */
+static const char *snapshot_fork_fail(struct runner *runner, const char *why, uint32_t cause)
 {
     struct snapshot_fork *fork = &runner->fork;
     text_format(fork->failure, sizeof fork->failure, "the fork for a snapshot has failed: %s", why);
     runner_log(runner, "%s; commands wait for the next snapshot", fork->failure);
 
     text_format(runner->board->fork_failure, sizeof runner->board->fork_failure, "%s", why);
-    runner->board->flags |= RUNNER_FORK_FAILED | RUNNER_SPOOLS;
+    runner->board->flags &= ~(uint32_t)RUNNER_FORK_KILLED;
+    runner->board->flags |= RUNNER_FORK_FAILED | RUNNER_SPOOLS | cause;
     return fork->failure;
 }
 
@@ -160,6 +175,12 @@ bool snapshot_fork_start(struct runner *runner)
     struct snapshot_fork *fork = &runner->fork;
     if (!snapshot_fork_is_used(runner)) return false;
 
+    if (snapshot_fork_would_tear(runner)) {
+        runner_log(runner, "commands wait for this snapshot, because a fork does not freeze MAP_SHARED memory");
+        runner->board->flags |= RUNNER_SPOOLS;
+        return false;
+    }
+
     const bool follows_failure = fork->has_failed;
     fork->has_failed = false;
     runner->board->flags &= ~(uint32_t)RUNNER_SPOOLS;
@@ -175,7 +196,7 @@ bool snapshot_fork_start(struct runner *runner)
     if (rc == 0) return true;
 
     if (memory != MAP_FAILED) (void)munmap(memory, bytes);
-    (void)snapshot_fork_fail(runner, strerror(-rc));
+    (void)snapshot_fork_fail(runner, strerror(-rc), 0);
     return false;
 }
 
@@ -234,13 +255,17 @@ const char *snapshot_fork_drain(struct runner *runner, struct lockstep_writer *t
     }
 
     fork->has_failed = true;
-    if ((board->flags & RUNNER_FAILED) != 0) return snapshot_fork_fail(runner, SNAPSHOT_WRITE_FAILED);
+    if ((board->flags & RUNNER_FAILED) != 0) return snapshot_fork_fail(runner, SNAPSHOT_WRITE_FAILED, 0);
 
-    /* SIGKILL most likely comes from the OOM killer. */
+    /* The sender is unknown: an operator's signal looks like that of the OOM killer. */
     struct fault_text why = fault_text(fault);
-    const bool was_killed = fault.cause == CAUSE_SIGNAL && fault.detail == SIGKILL;
-    if (was_killed || board->out_of_memory) text_append(why.text, sizeof why.text, ", probably for lack of memory");
-    return snapshot_fork_fail(runner, why.text);
+    if (fault.cause == CAUSE_SIGNAL && (fault.detail == SIGKILL || fault.detail == SIGTERM)) {
+        text_format(why.text, sizeof why.text, "it was killed from outside, with signal %d", (int)fault.detail);
+        return snapshot_fork_fail(runner, why.text, RUNNER_FORK_KILLED);
+    }
+
+    if (board->out_of_memory) text_append(why.text, sizeof why.text, ", probably for lack of memory");
+    return snapshot_fork_fail(runner, why.text, 0);
 }
 
 void snapshot_fork_release(struct runner *runner)

@@ -14,8 +14,8 @@ struct snapshot_fork {
     char failure[CHANNEL_TEXT_BYTES_MAX / 2];
 };
 
-/* Whether this runner takes its snapshots in forks, as a rule. */
-bool snapshot_fork_is_used(const struct runner *runner);
+/* RUNNER_FORKS and RUNNER_SPOOLS, for a state machine without snapshot_begin() that has just started. */
+unsigned snapshot_fork_flags(const struct runner *runner);
 
 /* Freeze the state in a fork. false = there is none, and the caller must spool this snapshot.
  * Thread: the state machine's. */

@@ -16,11 +16,11 @@ RECORDS = settings.SOURCE / "tests/system/records.c"
 
 
 class Forks(MachineCase):
-    def plugin(self, version):
-        return build(RECORDS, f"{self.directory}/records-{version}.so", f'-DVERSION_TEXT="{version}"')
+    def plugin(self, version, *flags):
+        return build(RECORDS, f"{self.directory}/records-{version}.so", f'-DVERSION_TEXT="{version}"', *flags)
 
-    def start(self, **runner):
-        self.nodes = self.cluster(nodes=1, machine=str(self.plugin(1)), sections={"runner": runner})
+    def start(self, *flags, **runner):
+        self.nodes = self.cluster(nodes=1, machine=str(self.plugin(1, *flags)), sections={"runner": runner})
         self.node = self.nodes.start().settled()
 
     def last_writer(self):
@@ -43,11 +43,12 @@ class Forks(MachineCase):
                     return pid
         return None
 
-    def check_costs_one_snapshot(self, request, why):
+    def check_costs_one_snapshot(self, request, why, blames_machine=True):
         """The request asks again, and gets a blocking snapshot."""
         out = request.communicate(timeout=settings.timeout(60))[0]
         self.assertEqual((request.returncode, self.last_writer()), (0, "place"), out)
         self.wait_warning(self.node, f"so one snapshot blocks commands: {why}")
+        self.assertEqual("machine test" in str(self.node.warnings()), blames_machine)
 
         self.assertEqual(self.snapshot_after(b"behave"), "a fork")
         self.wait(lambda: not self.node.warnings())
@@ -71,7 +72,13 @@ class Forks(MachineCase):
         self.assertEqual(self.node.write(b"x").reply, b"2")
         self.assertEqual(proc(fork, "oom_score_adj"), "1000\n")
         os.kill(fork, signal.SIGKILL)
-        self.check_costs_one_snapshot(request, "a snapshot call ended with signal 9")
+        self.check_costs_one_snapshot(request, "it was killed from outside, with signal 9", blames_machine=False)
+
+    def test_commands_wait_for_the_snapshot_of_a_state_in_shared_memory(self):
+        self.start("-DSHARED")
+        self.assertEqual(self.snapshot_after(b"x"), "place")
+        self.assertIn("MAP_SHARED", self.node.tail(1000))
+        self.assertFalse(self.node.warnings())
 
     def test_a_crash_costs_one_snapshot(self):
         self.start()
@@ -96,16 +103,17 @@ class Forks(MachineCase):
 
 
 class Kit(KitCase):
-    def find(self, lines, *flags):
-        build(RECORDS, self.file("records.so"), *flags)
+    def find(self, lines):
+        build(RECORDS, self.file("records.so"))
         return self.run_machine_test("records.so - --rounds 2", 1, lines=lines)["failure"]
 
     def test_a_correct_state_machine_passes(self):
         build(RECORDS, self.file("records.so"))
         self.run_machine_test("records.so - --rounds 2", 0, lines="x\n")
 
-    def test_a_state_in_shared_memory_is_found(self):
-        self.assertIn("MAP_SHARED", self.find("x\n", "-DSHARED")["advice"])
+    def test_a_state_in_shared_memory_passes(self):
+        build(RECORDS, self.file("records.so"), "-DSHARED")
+        self.run_machine_test("records.so - --rounds 2", 0, lines="x\n")
 
     def test_a_failure_that_happens_only_in_the_fork_is_found(self):
         self.assertIn("the fork for a snapshot has failed", self.find("crash\n")["text"])

@@ -392,9 +392,9 @@ struct lockstep_machine {
 
     /* Since 0.6. Set this to 1, and commands continue during a snapshot: lockstep calls snapshot_write, with
      * snapshot = NULL, in a forked copy of the process. That copy has only the calling thread, so the function must not
-     * depend on another thread or its locks. No part of the state may be in MAP_SHARED memory, which a fork does not
-     * freeze. The function may call host->log; its metrics and its changes to memory are lost.
-     * Some snapshots are still written without a fork, such as the one for an upgrade. Excludes snapshot_begin. */
+     * depend on another thread or its locks. The function may call host->log; its metrics and its changes to memory are
+     * lost. Some snapshots are still written without a fork: the one for an upgrade, for example, and all while the
+     * process has MAP_SHARED memory, which a fork does not freeze. Excludes snapshot_begin. */
     uint64_t snapshot_in_fork LOCKSTEP_OPTIONAL;
 };
 

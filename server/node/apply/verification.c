@@ -207,7 +207,7 @@ static void verification_status(const struct apply *apply, struct node_status *r
         node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_MACHINE_DEGRADED, &text);
     } else if (v->flaw == FLAW_NOT_FROZEN) {
         const char *advice = node_machine_status(apply)->forks
-                                 ? "upgrade to a state machine that keeps no state in MAP_SHARED memory"
+                                 ? "upgrade to a state machine whose state a fork can copy, or without snapshot_in_fork"
                                  : "upgrade to a state machine whose snapshot_begin() freezes the state";
         node_warn_advising(ret, PROBLEM_MACHINE_DEGRADED, advice,
                            "the state machine cannot restore a snapshot that it writes concurrently with commands, so "

@@ -772,6 +772,18 @@ TEST(a_spooled_snapshot_neither_ends_isolation_nor_hides_shared_memory) /* H16 *
     ck_assert(ops.is_isolated(ops.context, mapping_count));
 }
 
+TEST(shared_memory_is_found_even_while_it_is_read_only)
+{
+    unsigned mapping_count = 0;
+    while (ops.shares_memory(ops.context, mapping_count)) ck_assert_uint_lt(mapping_count++, 16);
+
+    void *arena = mmap(NULL, 1, PROT_READ, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    ck_assert(ops.shares_memory(ops.context, mapping_count));
+
+    ck_assert_int_eq(munmap(arena, 1), 0);
+    ck_assert(!ops.shares_memory(ops.context, mapping_count));
+}
+
 TEST(a_process_with_further_threads_is_not_isolated) /* H16 */
 {
     unsigned mapping_count = 0;
