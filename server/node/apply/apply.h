@@ -38,6 +38,7 @@ struct apply {
     uint64_t lag_ns;          /* lag.c: the apply lag as of the last iteration */
     enum machine_pause pause; /* lag.c: the pause that explains most of that lag */
     raft_index diverged_at;   /* divergence.c: the entry at which this replica has diverged; 0 = none */
+    bool stays_stopped;       /* divergence.c: it has diverged twice, so no state transfer repairs it */
     uint64_t disputed_ns;     /* reports.c, D7: since when states differ without a majority; 0 = they do not */
     bool has_member_news;     /* a report or a configuration has come since handover.c last compared the members */
     bool delays_flushes;      /* flushes.c: no snapshot may begin until compaction has caught up */

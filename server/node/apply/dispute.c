@@ -9,7 +9,10 @@
  * of leadership and changes of members all work. So do ticks, which an upgrade needs, and sessions do not expire. */
 #include "server/node/apply/reports.h"
 
-enum { DISPUTE_FORMAT_LEVEL = 600 }; /* an older build would keep serving as the leader */
+enum {
+    DISPUTE_FORMAT_LEVEL = 600,       /* an older build would keep serving as the leader */
+    STAYS_STOPPED_FORMAT_LEVEL = 700, /* an older build does not report whether it will be repaired */
+};
 
 static bool dispute_stops_calls(const struct apply *apply)
 {
@@ -24,15 +27,26 @@ static const struct report *dispute_side_of(const struct apply *apply, raft_memb
     return report != NULL && (report->flags & REPORT_DIVERGED) == 0 ? report : NULL;
 }
 
-/* Whether some state could still get a majority. Only a known difference counts against a state, so a voter that is
- * away or behind counts for every state. In a joint configuration, old and new voters count alike. */
+/* Whether this voter will never have a state again. If its build cannot tell, that is the safe assumption. */
+static bool dispute_voter_is_lost(const struct apply *apply, raft_member id)
+{
+    const struct report *report = node_report_of(apply, id);
+    if (report == NULL || (report->flags & REPORT_DIVERGED) == 0) return false;
+    return (report->flags & REPORT_STAYS_STOPPED) != 0 || report->format_level < STAYS_STOPPED_FORMAT_LEVEL;
+}
+
+/* Whether some state could still get a majority. A voter that is away, behind or being repaired counts for every state,
+ * and one that stays stopped for none. In a joint configuration, old and new voters count alike. */
 static bool dispute_may_find_majority(const struct apply *apply)
 {
     const struct configuration *c = &node_configuration_latest(&apply->replication)->configuration;
     const struct report *sides[RAFT_MEMBERS_MAX];
-    unsigned voters = 0;
-    for (uint32_t i = 0; i < c->member_count; i++)
-        if (c->members[i].role != CONFIGURATION_LEARNER) sides[voters++] = dispute_side_of(apply, c->members[i].id);
+    unsigned voters = 0, lost = 0;
+    for (uint32_t i = 0; i < c->member_count; i++) {
+        if (c->members[i].role == CONFIGURATION_LEARNER) continue;
+        sides[voters++] = dispute_side_of(apply, c->members[i].id);
+        if (dispute_voter_is_lost(apply, c->members[i].id)) lost++;
+    }
 
     bool has_difference = false;
     for (unsigned i = 0; i < voters; i++) {
@@ -42,7 +56,7 @@ static bool dispute_may_find_majority(const struct apply *apply)
 
         /* A voter without opponents has not been compared, and is already counted on each side. */
         if (opponents == 0) continue;
-        if (voters - opponents > voters / 2) return true;
+        if (voters - lost - opponents > voters / 2) return true;
         has_difference = true;
     }
     return !has_difference;
@@ -62,6 +76,10 @@ static bool dispute_is_hopeless_elsewhere(const struct apply *apply)
 static bool dispute_must_reject(const struct apply *apply)
 {
     if (!dispute_stops_calls(apply)) return false;
+
+    /* A replica that stays stopped is in no dispute itself. It judges that of the others, because an older build would
+     * keep waiting for its vote, but believes its verdict. */
+    if (apply->stays_stopped) return !dispute_may_find_majority(apply);
 
     /* A replica that has just started has not been compared yet, so it believes the others. It does not pass that on,
      * or two members could keep each other rejecting forever. */

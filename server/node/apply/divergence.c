@@ -20,7 +20,6 @@ struct node_divergence {
     uint64_t repaired_ns; /* when the last divergence ended; 0 = there was none */
     uint64_t donor_ns;    /* when a member may last have had the state that this replica needs */
     raft_index version;   /* the machine-change entry of the version that has diverged last */
-    bool stays;           /* the replica has diverged twice, and stays stopped */
     bool is_inherited;    /* D8: an earlier process has found the present divergence */
     _Atomic bool kept;    /* the thread "snapshots" has finished with the evidence */
     /* For the thread "snapshots". These two change only when a repair begins. */
@@ -32,7 +31,7 @@ struct node_divergence {
 
 bool node_divergence_wants_state(const struct apply *apply)
 {
-    return node_state_differs(apply) && !apply->divergence->stays && apply->machine->child == NULL;
+    return node_state_differs(apply) && !apply->stays_stopped && apply->machine->child == NULL;
 }
 
 void node_divergence_start(struct apply *apply)
@@ -68,11 +67,11 @@ static void divergence_follow_upgrade(struct apply *apply)
     const raft_index version = node_record(apply)->active_index;
     if (d->version == version) return;
 
-    if (d->stays) {
+    if (apply->stays_stopped) {
         d->why = problem_fact("%s's state diverged before the upgrade", apply->identity.name);
         problem_advise(&d->why, "it rejects requests until a state transfer");
     }
-    d->stays = false;
+    apply->stays_stopped = false;
     d->repaired_ns = 0;
     if (!node_state_differs(apply)) d->version = version;
 }
@@ -89,17 +88,18 @@ void node_divergence_check(struct apply *apply)
     d->donor_ns = apply->now_ns;
 
     /* A second divergence so soon means nondeterminism, which another state transfer would not cure. */
-    d->stays = d->repaired_ns != 0 && apply->now_ns - d->repaired_ns < DIVERGENCE_AGAIN_NS;
-    if (!d->stays) {
+    apply->stays_stopped = d->repaired_ns != 0 && apply->now_ns - d->repaired_ns < DIVERGENCE_AGAIN_NS;
+    if (!apply->stays_stopped) {
         d->kept = false;
         d->evidence_index = found.index;
         snprintf(d->hashes, sizeof d->hashes, "%s", found.hashes);
     }
 
     d->why = problem_fact("%s's state differs from that of %.512s at log entry %" PRIu64 "%s", apply->identity.name,
-                          found.names, found.index, d->stays ? " again within an hour, so it stays stopped" : "");
-    const char *advice = d->stays ? "upgrade to a deterministic state machine, or restart this node; see"
-                                  : "it rejects requests until a state transfer, and keeps the evidence in";
+                          found.names, found.index,
+                          apply->stays_stopped ? " again within an hour, so it stays stopped" : "");
+    const char *advice = apply->stays_stopped ? "upgrade to a deterministic state machine, or restart this node; see"
+                                              : "it rejects requests until a state transfer, and keeps the evidence in";
     problem_advise(&d->why, "%s divergence-%" PRIu64 "/", advice, d->evidence_index);
     node_build_advise(apply, &d->why);
 
@@ -110,7 +110,7 @@ void node_divergence_check(struct apply *apply)
 void node_divergence_end(struct apply *apply)
 {
     struct node_divergence *d = apply->divergence;
-    if (d->stays) return;
+    if (apply->stays_stopped) return;
 
     if (apply->diverged_at != 0 && !d->is_inherited) d->repaired_ns = apply->now_ns;
     d->is_inherited = false;
@@ -157,7 +157,7 @@ void node_divergence_step(struct apply *apply)
 
     /* Keep the process alive until it has written its state as evidence. */
     bool can_write = child_runs(child) && !child->status.at_end && !node_child_writes_slowly(apply, child);
-    if (can_write && !d->kept && !d->stays) {
+    if (can_write && !d->kept && !apply->stays_stopped) {
         /* The runner takes a snapshot only at the end of an entry, and needs space for its answers to get there. */
         child->plan.applies = false;
         while (channel_peek_answer(&child->channel, &answer)) mailbox_pass(&child->channel.answers);
@@ -180,7 +180,7 @@ void node_divergence_step(struct apply *apply)
         is_lost = true;
     }
 
-    if (is_lost) d->stays = false;
+    if (is_lost) apply->stays_stopped = false;
     /* With snapshots turned off there is no state to take over, so the state machine applies the whole log again. */
     if (is_lost || apply->options.snapshot_after_bytes == 0) node_divergence_end(apply);
 }

@@ -41,8 +41,8 @@
  * state when a nondeterministic reply has made all reply hashes differ. */
 enum scope { SCOPE_STATE, SCOPE_STATE_AND_REPLIES, SCOPES };
 
-/* On which side of a difference a majority of the voters is. With several differences, the highest value counts
- * (D2). */
+/* On which side of a difference a majority of the voters is. With several differences, the highest value counts (D2),
+ * except that a decided difference does not hide a dispute. */
 enum majority { MAJORITY_NOWHERE, MAJORITY_HERE, MAJORITY_ELSEWHERE };
 
 struct report_peer {
@@ -140,6 +140,9 @@ static void report_read_confirmed(const struct report *report, raft_index ret[SC
 static bool report_comes_too_early(const struct apply *apply, const struct report *old, const struct report *newer)
 {
     const struct runner_hashes *own = apply->reports->own.hashes;
+
+    /* A replica that stays stopped passes nothing, and needs the newest hashes to compare the others (D9). */
+    if (apply->stays_stopped) return false;
 
     /* A state machine that has just started has no checkpoint, and gets none in an idle cluster, so its newest
      * hashes count, too. */
@@ -627,6 +630,7 @@ bool node_reports_judge(struct apply *apply, struct difference *ret)
     uint32_t differing = 0, replies_differing = 0; /* sets of peer numbers */
     uint32_t agreeing = 1;                         /* a count, which includes this node */
     enum majority majority = MAJORITY_NOWHERE;
+    bool has_dispute = false;
     const uint32_t members = node_configuration_latest(&apply->replication)->configuration.member_count;
     bool has_agreed = members == 1; /* a single node has nobody to confirm a new build (U14) */
 
@@ -645,7 +649,11 @@ bool node_reports_judge(struct apply *apply, struct difference *ret)
         else
             differing |= 1u << number;
         majority = MAX(majority, peer->majority);
+        has_dispute |= peer->majority == MAJORITY_NOWHERE && report_peer_scope(peer) == SCOPE_STATE;
     }
+
+    /* The majority that has once outvoted a replica may have fallen apart since. */
+    if (has_dispute && majority == MAJORITY_HERE) majority = MAJORITY_NOWHERE;
 
     /* A replica with a copied state or reply hash counts for majorities again once all members agree (D5, D7). */
     if (differing == 0 && agreeing >= members) node_replay_settle(apply, true);
@@ -728,7 +736,8 @@ static uint32_t report_flags(const struct apply *apply)
     if (apply->reports->has_copied_replies) flags |= REPORT_REPLIES_COPIED;
     if (node_state_differs(apply)) flags |= REPORT_DIVERGED;
     if (report_snapshot_is_disputed(apply)) flags |= REPORT_SNAPSHOT_DISPUTED;
-    if (apply->rejects_calls && apply->disputed_ns != 0) flags |= REPORT_NO_MAJORITY;
+    if (apply->stays_stopped) flags |= REPORT_STAYS_STOPPED;
+    if (apply->rejects_calls && (apply->disputed_ns != 0 || apply->stays_stopped)) flags |= REPORT_NO_MAJORITY;
 
     return flags;
 }

@@ -18,10 +18,11 @@ enum report_flag {
     REPORT_ABSTAINS = 16,      /* the hashes count for no majority (D5) */
     REPORT_LACKS_MEMORY = 32,  /* node_machine_lacks_memory() (X11) */
     REPORT_ALLOWS_SHARDS = 64,
-    REPORT_WAS_WATCHED = 128,  /* some member has had a watcher */
-    REPORT_NEW_BUILD = 256,    /* node_build_is_new() (U14) */
-    REPORT_LED_SLOWLY = 512,   /* the member has recently handed leadership to a faster voter */
-    REPORT_HAS_STALLED = 1024, /* commands have waited in a write stall within the last minutes */
+    REPORT_WAS_WATCHED = 128,    /* some member has had a watcher */
+    REPORT_NEW_BUILD = 256,      /* node_build_is_new() (U14) */
+    REPORT_LED_SLOWLY = 512,     /* the member has recently handed leadership to a faster voter */
+    REPORT_HAS_STALLED = 1024,   /* commands have waited in a write stall within the last minutes */
+    REPORT_STAYS_STOPPED = 2048, /* apply.stays_stopped (D9); a build below level 700 never sets this */
 
     REPORT_NO_MAJORITY = 1 << 18,       /* the member is in a dispute that no majority can decide (D9) */
     REPORT_DIVERGED = 1 << 19,          /* node_state_differs() (D8) */

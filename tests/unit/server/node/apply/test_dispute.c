@@ -2,6 +2,7 @@
 /* test_dispute.c - D9: calls are rejected when no majority can agree, and an operator gets the cluster out of that. */
 #include "tests/unit/server/node/requests/backups.h"
 
+#include "server/node/layers.h"
 #include "tests/unit/server/node/disputes.h"
 #include "tests/unit/server/node/overviews.h"
 
@@ -135,6 +136,72 @@ TEST(calls_stay_rejected_while_a_member_is_down_and_another_restarts)
     start_node(follower);
     cluster_run(cluster, 5 * SECOND);
     ck_assert(rejects(leader) && rejects(follower));
+}
+
+static void skew_other(void)
+{
+    cluster_machine_skew(cluster, other, 1);
+    propose_to(0);
+    cluster_run(cluster, 4 * SECOND);
+}
+
+/* The voter `other` diverges, is repaired, and diverges again. */
+static void stop_for_good(void)
+{
+    skew_other();
+    expect_healthy(CLUSTER_V1);
+    cluster_run(cluster, 3 * SECOND);
+    skew_other();
+    expect_words(warnings_of(other), "so it stays stopped");
+}
+
+/* _i: 1 = the other voters differ so much later that they share no checkpoint with the stopped one */
+TEST_LOOP(a_voter_that_stays_stopped_counts_for_no_state, 0, 2)
+{
+    begin_managed(3);
+    stop_for_good();
+    trickle(_i == 0 ? 1 : 2 * REPORT_HASHES);
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+    cluster_run(cluster, 4 * SECOND);
+    ck_assert(!rejects(leader) && !rejects(follower) && !rejects(other));
+
+    const log_position position = begin_dispute();
+    ck_assert(rejects(leader) && rejects(follower));
+    expect_words(warnings_of(leader), "no majority agrees");
+
+    /* A leader of the previous release rejects calls only if a member reports this. */
+    const struct node *stopped = cluster_node(cluster, other);
+    ck_assert((node_report_of(&stopped->apply, stopped->identity.member_id)->flags & REPORT_NO_MAJORITY) != 0);
+
+    const uint32_t kept = cluster_applied(cluster, leader, position);
+    keep_state_of(leader);
+    expect_state_everywhere(position, kept);
+}
+
+TEST(calls_resume_beside_a_stopped_voter_when_the_others_agree_again)
+{
+    begin_managed(3);
+    stop_for_good();
+    cluster_machine_skew(cluster, follower, 7);
+    propose_to(0);
+    run_until(rejects(leader), 5 * SECOND);
+
+    cluster_machine_skew(cluster, follower, 0);
+    session_open(); /* a new entry, at which the replicas are compared again */
+    run_until(!rejects(leader) && !rejects(follower) && !rejects(other), 5 * SECOND);
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+}
+
+/* A full disk delays the repair. _i: 1 = the builds are of the previous release, which does not say if it will come. */
+TEST_LOOP(a_diverged_voter_counts_for_every_state_only_if_it_will_be_repaired, 0, 2)
+{
+    begin_with((struct cluster_options){.trusts_hash = true, .format_level = _i == 1 ? 600 : 0});
+    cluster_files_full(cluster, other, true);
+    skew_other();
+    ck_assert(status_of(cluster, other).state_differs && !rejects(leader));
+
+    begin_dispute();
+    ck_assert_int_eq(rejects(leader), _i == 1);
 }
 
 TEST(calls_resume_when_a_majority_agrees)
