@@ -54,6 +54,7 @@ static void on_tick(uv_timer_t *timer)
     uint64_t now_ns = api_now_ns(api);
 
     pacer_configure(&api->pacer, turns_options(api));
+    failures_note_obstacle(api);
     calls_expire(api, now_ns);
     calls_retry(api);
     api->watchers.tick_ns = now_ns;
@@ -164,7 +165,7 @@ static size_t on_warnings(void *context, struct node_owner_warning ret[NODE_OWNE
                                                    "check this node's CPU, memory and disk, or use another node"};
 
     if (api->failures.fact[0] != 0) {
-        ret[count] = (struct node_owner_warning){.code = PROBLEM_CALLS_REJECTED};
+        ret[count] = (struct node_owner_warning){.code = PROBLEM_CALLS_REJECTED, .advice = api->failures.advice};
         memcpy(ret[count++].fact, api->failures.fact, sizeof api->failures.fact);
     }
     return count;

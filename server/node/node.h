@@ -451,6 +451,10 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
 /* Whether commands and queries are rejected because the state machine is halted (X4) or has diverged (D2). */
 bool node_machine_refuses(const struct node *node);
 
+/* Why commands wait whatever the load is, as a constant "problem; advice" for a client. NULL = no such cause is known,
+ * so a command that cannot be applied in time has met an overload. */
+const char *node_commands_obstacle(const struct node *node);
+
 /* Whether this node rejects calls, except local queries, because no majority can agree on the state (D9). */
 bool node_lacks_majority(const struct node *node);
 #define NODE_NO_MAJORITY_TEXT                                                                                          \

@@ -362,7 +362,7 @@ const char *call_unserved_text(const struct api *api, struct slice path);
 /* Prefix for a rejection that is replayed because of an idempotency key. */
 #define CALL_REPEATED_REFUSAL "this is the first answer for this idempotency key, so another try needs a new key: "
 
-/* The message for a rejection by admission control. */
+/* The message for a rejection by admission control, unless commands have met an obstacle. */
 #define CALL_OVERLOADED "the cluster is overloaded, and cannot apply the command in time; back off and try again"
 
 /* The message for LOCKSTEP_EREPLIED. */
@@ -434,6 +434,12 @@ void failures_judge_commands(struct call *call, int error, uint32_t count);
 
 /* Update api.failures.fact. Call once per second. */
 void failures_review(struct api *api);
+
+/* Remember why commands wait, if the load is not the cause. Call on every tick, before calls expire. */
+void failures_note_obstacle(struct api *api);
+
+/* The message for a rejection by admission control: a recent obstacle, or else CALL_OVERLOADED. */
+const char *failures_untimely_text(const struct api *api);
 
 /* method_counts.c */
 /* Count a new call, and return the method's metrics, which live until the API server is freed. Returns NULL if

@@ -256,7 +256,7 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
 
     const char *message = error == LOCKSTEP_EDENIED && call->denial != NULL ? call->denial->text
                                                                             : reply_error_text(api, reply, what, text);
-    if (is_overloaded) message = CALL_OVERLOADED;
+    if (is_overloaded) message = failures_untimely_text(api);
 
     /* These errors are transient, but generated stubs and HTTP clients retry only after UNAVAILABLE. */
     bool is_transient = (call_is_http(call) || call->method->is_for_stubs) &&

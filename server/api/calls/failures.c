@@ -19,6 +19,7 @@
 
 #define FAILURES_LASTING_NS (3000 * (uint64_t)API_MS) /* a shorter episode is no problem */
 #define FAILURES_QUIET_NS   (5000 * (uint64_t)API_MS) /* an episode ends after this long without a failure */
+#define FAILURES_BACKLOG_NS (1000 * (uint64_t)API_MS) /* for this long after its end, an obstacle still costs calls */
 #define FAILURES_SHARE_MIN  0.05
 #define FAILURES_FADING     0.8 /* per second */
 
@@ -159,9 +160,37 @@ void failures_judge_cancelled(const struct call *call)
     if (is_due && call->unary && call->watcher == NULL) failures_count_expiry(call);
 }
 
+void failures_note_obstacle(struct api *api)
+{
+    const char *obstacle = node_commands_obstacle(api->node);
+    if (obstacle == NULL) return;
+
+    api->failures.obstacle = obstacle;
+    api->failures.obstacle_ns = api_now_ns(api);
+}
+
+static const char *failures_recent_obstacle(const struct api *api)
+{
+    return api_now_ns(api) - api->failures.obstacle_ns < FAILURES_BACKLOG_NS ? api->failures.obstacle : NULL;
+}
+
+const char *failures_untimely_text(const struct api *api)
+{
+    const char *obstacle = failures_recent_obstacle(api);
+    return obstacle != NULL ? obstacle : CALL_OVERLOADED;
+}
+
 static void failures_describe(struct api *api, const struct failing_client *client)
 {
     char *fact = api->failures.fact;
+    const char *obstacle = failures_recent_obstacle(api);
+    api->failures.advice = obstacle != NULL ? "calls are served again when that ends" : NULL;
+    if (obstacle != NULL) {
+        snprintf(fact, sizeof api->failures.fact, "this node does not serve %.0f %% of the calls of client %s: %.*s",
+                 100 * client->failed / client->calls, client->name, (int)strcspn(obstacle, ";"), obstacle);
+        return;
+    }
+
     snprintf(fact, sizeof api->failures.fact,
              "this node does not serve %.0f %% of the calls of client %s, most recently %s: %s",
              100 * client->failed / client->calls, client->name, client->method, client->why);
@@ -178,6 +207,12 @@ void failures_review(struct api *api)
 
     /* Calls also expire while there is no leader, but that has a problem of its own, which ends with the outage. */
     if (node_leader(api->node) == RAFT_MEMBERS_MAX) failures->count = 0;
+
+    /* The failures at an obstacle end with it, and must not be reported as an overload afterwards. */
+    if (failures->obstacle != NULL && failures_recent_obstacle(api) == NULL) {
+        failures->obstacle = NULL;
+        failures->count = 0;
+    }
 
     for (size_t i = 0; i < failures->count; i++) {
         if (!failing_client_is_current(&failures->clients[i], api_now_ns(api))) continue;

@@ -152,7 +152,8 @@ static bool batch_add_rejections(struct api *api, struct batch *batch)
     result.outcome = OUTCOME_NOT_APPENDED;
     if (batch->refused_error == LOCKSTEP_EDENIED && batch->call->denial != NULL)
         result.error = slice_of(batch->call->denial->text);
-    if (batch->refused_error == LOCKSTEP_EFULL && batch->call->is_overloaded) result.error = slice_of(CALL_OVERLOADED);
+    if (batch->refused_error == LOCKSTEP_EFULL && batch->call->is_overloaded)
+        result.error = slice_of(failures_untimely_text(api));
 
     failures_judge_commands(batch->call, batch->refused_error, batch->refused_count);
     for (; batch->refused_count > 0; batch->refused_count--)

@@ -175,6 +175,10 @@ struct failures {
     struct failing_client clients[API_FAILING_MAX];
     size_t count;
     char fact[NODE_WARNING_BYTES]; /* of the problem calls_rejected; "": there is none */
+    const char *advice;            /* NULL = that of the table of problems */
+
+    const char *obstacle; /* the last node_commands_obstacle(); NULL: none since the table was emptied */
+    uint64_t obstacle_ns; /* when it was last seen */
 };
 
 /* The calls of Watch. */

@@ -101,4 +101,35 @@ void node_lag_step(struct apply *apply)
     if (node_machine_is_late(apply) != was_late) node_reports_soon(apply);
 }
 
+const char *node_lag_obstacle(const struct apply *apply)
+{
+    static const char halted[] = "the state machine has failed, and has not recovered yet; try again, and check "
+                                 "`lockstep status` if this persists";
+    static const char starting[] = "the state machine is starting; try again";
+
+    if (!node_is_operational(apply) || apply->leader == 0) return "no leader is known; try again";
+
+    /* A follower's commands wait for the leader's replica. Its own shows the cause sooner and in more detail, but only
+     * until the leader has passed it. */
+    const struct report *leader = raft_is_leader(apply->raft) ? NULL : node_report_of(apply, apply->leader);
+    if (leader != NULL && leader->halted_at.index != 0) return halted;
+    if (leader != NULL && (leader->flags & REPORT_HEALTHY) != 0 &&
+        leader->applied_index > MAX(apply->machine->reached.index, node_machine_status(apply)->applied_index))
+        return NULL;
+
+    if (node_machine_fails(apply)) return halted;
+    if (apply->pause == PAUSE_SUCCESSOR)
+        return apply->machine->leaky_index > node_machine_status(apply)->applied_index
+                   ? starting
+                   : "the state machine is being upgraded; try again";
+    if (node_machine_is_starting(apply) || (leader != NULL && (leader->flags & REPORT_HEALTHY) == 0)) return starting;
+    if (node_machine_hangs_in_apply(apply))
+        return "the state machine does not return from a command; try again, and check `lockstep status`";
+
+    /* A short snapshot does not explain an overload. */
+    if (apply->pause == PAUSE_SNAPSHOT && node_machine_is_late(apply))
+        return "the state machine has paused for a snapshot; try again";
+    return NULL;
+}
+
 const struct apply_module node_lag_module = {NODE_STATE(lag)};

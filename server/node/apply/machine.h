@@ -126,6 +126,9 @@ void node_quarantine_command(struct apply *apply, const struct command_mark *mar
 void node_quarantine_lift(struct apply *apply);
 bool node_command_is_quarantined(const struct apply *apply, const struct node_command *command);
 
+/* --- lag.c: as node_commands_obstacle(). */
+const char *node_lag_obstacle(const struct apply *apply);
+
 /* --- watchdog.c: whether apply() has not returned for seconds. */
 bool node_machine_hangs_in_apply(const struct apply *apply);
 

@@ -250,7 +250,8 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The state machine of NODE runs without its hash, snapshots, timers, statistics or database.",
             .advice = "Upgrade to a fixed state machine.",
             .meaning = "warn: the state machine has failed in hash(), in report(), in a snapshot call or at a timer, "
-                       "or its snapshot is late or cannot be restored. bad: `lockstep import sql` is running or was "
+                       "or its snapshot is late, has lost its fork, or cannot be restored. bad: `lockstep import sql` "
+                       "is running or was "
                        "interrupted, so all other SQL is rejected.",
             .by_itself = "After a failure, commands are applied as usual. Without hash() only replies are compared, "
                          "without snapshots the log grows, and timers pause for up to a minute. An interrupted import "
@@ -661,7 +662,8 @@ const struct problem_kind problem_kinds[] = {
                 "the last failure.",
             .to_do = "If the cluster is overloaded, slow the busiest client down, and find the expensive methods with "
                      "`lockstep machine calls`. If a client has reached its quota, raise limits.client_quota. If calls "
-                     "expire under a light load, give them longer deadlines.",
+                     "expire under a light load, give them longer deadlines. If the problem says that the state "
+                     "machine has failed, has paused or is being upgraded, the load is not the cause.",
         },
     [PROBLEM_QUERIES_DELAY_COMMANDS] =
         {

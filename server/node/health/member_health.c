@@ -378,6 +378,10 @@ static struct lag_cause health_lag_cause(const struct health *health, const stru
         return (struct lag_cause){"its state machine has restarted and is replaying the log",
                                   "wait until it has caught up"};
 
+    if (health->skip_promise.at.index != 0)
+        return (struct lag_cause){"it holds back a command at which the leader's state machine has failed",
+                                  "it continues when that command has been skipped or applied"};
+
     if (status->runner.applied_index < status->raft.commit || status->runner.call.kind != CALL_NONE)
         return (struct lag_cause){"its state machine has not finished the committed commands", NULL};
     if (status->raft.role != RAFT_LEADER)
@@ -397,7 +401,8 @@ static void health_check_speed(const struct health *health, struct node_status *
     else if (h->slow_s >= HEALTH_SLOW_S)
         node_warn(ret, PROBLEM_DISK_SLOW, "this node needs %" PRIu64 " ms to flush", h->flush_ns / NODE_MS);
 
-    if (health->lag_ns >= HEALTH_BEHIND_NS) {
+    /* A halted or diverged replica has a problem of its own, and neither waiting nor less load would help. */
+    if (health->lag_ns >= HEALTH_BEHIND_NS && !apply_machine_refuses(&health->apply)) {
         const struct lag_cause cause = health_lag_cause(health, ret);
         node_warn_advising(ret, PROBLEM_APPLY_LAG_HIGH, cause.advice, "this node is %s behind: %s",
                            text_about_duration(health->lag_ns / NODE_MS).text, cause.fact);

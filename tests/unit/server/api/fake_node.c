@@ -172,6 +172,11 @@ bool node_machine_has_caught_up(const struct node *node)
     return node->status.runner.started;
 }
 
+const char *node_commands_obstacle(const struct node *node)
+{
+    return node->obstacle;
+}
+
 bool node_lacks_majority(const struct node *node)
 {
     (void)node;

@@ -31,6 +31,7 @@ struct node {
     const struct service_table *service;
     unsigned leader; /* slot */
     int refuse;      /* the result of node_propose, node_query and node_transfer; 0 = accepted */
+    const char *obstacle;
     bool hands_over;
     bool may_be_copy;
     uint32_t served_epoch;                       /* of every bucket */

@@ -116,6 +116,18 @@ TEST_LOOP(rejected_command_counts_once_for_its_method, 0, WAYS)
     ck_assert_str_eq(rig.node.unserved.key.name, names[_i]);
 }
 
+TEST_LOOP(rejection_names_the_obstacle_at_which_the_call_has_waited, 0, WAYS)
+{
+    rig.node.obstacle = "the state machine is being upgraded; try again";
+    const struct client_call *call = send_by((enum way)_i, greedy, 0, SECOND_NS);
+    rig_wait(&rig, 400);
+    rig.node.obstacle = NULL;
+    rig_wait(&rig, 200);
+
+    ck_assert_str_eq(call->outcome, "not-appended");
+    ck_assert_str_eq(call->message, "the state machine is being upgraded; try again");
+}
+
 TEST_LOOP(cancelled_call_gives_up_its_turn, 0, WAYS)
 {
     send_by((enum way)_i, polite, 0, 0);
@@ -253,6 +265,19 @@ TEST_LOOP(lasting_failures_are_a_problem_that_names_the_limit_the_method_and_the
 
     answer(fake_open_count(&rig.node), 0);
     rig_wait(&rig, 6100);
+    ck_assert_str_eq(problem(), "");
+}
+
+TEST_LOOP(failures_at_an_obstacle_blame_no_load_and_end_with_it, 0, FAILURES)
+{
+    rig.node.obstacle = "the state machine is being upgraded; try again";
+    for (unsigned i = 0; i < 9; i++) fail_once((enum failure)_i);
+    ck_assert_pstr_eq(strchr(problem(), ':'), ": the state machine is being upgraded");
+    ck_assert_ptr_nonnull(rig.api->failures.advice);
+
+    rig.node.obstacle = NULL;
+    fail_once((enum failure)_i);
+    rig_wait(&rig, 1500);
     ck_assert_str_eq(problem(), "");
 }
 

@@ -48,6 +48,18 @@ static void expect_commands_wait(const char *cause)
     expect_words(warnings_of(leader), cause);
 }
 
+/* What the clients of every node are told; NULL = that the cluster is overloaded. */
+static void expect_obstacle(const char *words)
+{
+    for (unsigned i = 0; i < node_count; i++) {
+        const char *obstacle = node_commands_obstacle(cluster_node(cluster, i));
+        if (words == NULL)
+            ck_assert_pstr_eq(obstacle, NULL);
+        else
+            expect_words(obstacle != NULL ? obstacle : "", words);
+    }
+}
+
 TEST_FIXTURE(NULL, finish);
 
 TEST(lag_is_the_wait_of_the_oldest_entry_and_decides_readiness)
@@ -139,6 +151,7 @@ TEST(leader_stays_while_all_machines_are_overloaded)
     trickle(60);
     ck_assert_uint_eq(term(), before);
     expect_commands_wait("its state machine has not finished the committed commands");
+    expect_obstacle(NULL);
     expect_all_ready();
 }
 
@@ -152,6 +165,7 @@ TEST(status_says_that_commands_wait_for_a_replay)
     }
     cluster_run(cluster, 3 * SECOND);
     expect_commands_wait("is replaying the log");
+    expect_obstacle("is starting");
     cluster_run(cluster, 3 * SECOND);
     ck_assert(!status_of(cluster, leader).ready);
     run_until(view(other)->level == LEVEL_OK, 10 * SECOND);
@@ -180,6 +194,7 @@ TEST(status_says_that_commands_wait_for_another_version)
         cluster_run(cluster, 100 * CLUSTER_MS);
     }
     expect_commands_wait("is being upgraded; wait until the new version has restored and migrated");
+    expect_obstacle("is being upgraded");
     expect_all_ready();
 }
 
@@ -194,6 +209,7 @@ TEST(long_snapshot_on_all_nodes_is_named_and_leaves_them_ready)
 
     ck_assert_uint_eq(cluster_warning_count(cluster, leader), warnings_before + 1);
     expect_commands_wait("has paused for a snapshot; set `.snapshot_in_fork = 1`");
+    expect_obstacle("has paused for a snapshot");
     expect_all_ready();
     ck_assert_uint_eq(term(), before);
 }
@@ -244,6 +260,24 @@ TEST(follower_that_pauses_alone_is_not_ready)
 
     ck_assert(!status_of(cluster, follower).ready);
     ck_assert(status_of(cluster, leader).ready);
+    expect_obstacle(NULL);
+}
+
+TEST(halted_state_machine_is_no_overload)
+{
+    begin_with((struct cluster_options){.stops_on_fault = true});
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_CRASHES});
+    propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, 3 * SECOND);
+
+    for (unsigned round = 0; round < 100; round++) {
+        cluster_run(cluster, SECOND / 10);
+        expect_obstacle("has failed");
+
+        const struct overview_problem *lag = shown(leader, PROBLEM_APPLY_LAG_HIGH);
+        if (lag != NULL) expect_words(lag->text, "holds back a command");
+        ck_assert_ptr_null(strstr(warnings_of(leader), "behind"));
+    }
 }
 
 TEST(write_stall_on_all_nodes_is_named_and_leaves_them_ready)
