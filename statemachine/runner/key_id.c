@@ -5,6 +5,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include <openssl/sha.h>
 #include <xxhash.h>
 
 #include "base/assert.h"
@@ -12,7 +13,6 @@
 #include "lockstep/machine.h"
 #include "lockstep/wire.h"
 #include "proto/log/entry.h"
-#include "storage/directory/version_file.h"
 
 static const char key_date_prefix[] = "lockstep-";
 enum { KEY_DATE_AT = sizeof key_date_prefix - 1, KEY_DATE_END = KEY_DATE_AT + 13, KEY_RANDOM_AT = KEY_DATE_END + 1 };
@@ -63,19 +63,49 @@ uint64_t key_call_hash(const uint8_t *payload, size_t bytes)
                                 key_message_hash(payload + path_bytes, bytes - path_bytes, DEPTH_MAX, &(bool){false}));
 }
 
+/* The EVP functions that replace these allocate memory for each digest, and for each copy of a state. */
+#pragma GCC diagnostic push
+#pragma GCC diagnostic ignored "-Wdeprecated-declarations"
+
+/* Hash the client's name with the key, so that two clients can choose the same key. The name is padded to a fixed
+ * width; otherwise client "ab" with key "c" would collide with client "a" with key "bc".
+ *
+ * That width is one block of SHA-256, and a generated key fills one more. So remembering the state after the last name,
+ * and after no name, halves the cost of both ids. */
+static void key_digest(const char *client, const void *text, size_t text_bytes, uint8_t ret[SHA256_DIGEST_LENGTH])
+{
+    static thread_local struct key_name_state {
+        bool is_set;
+        char name[COMMAND_CLIENT_BYTES_MAX];
+        SHA256_CTX sha256;
+    } named, nameless;
+
+    char name[COMMAND_CLIENT_BYTES_MAX] = {0};
+    if (client != NULL) memcpy(name, client, strnlen(client, sizeof name));
+
+    struct key_name_state *state = name[0] != 0 ? &named : &nameless;
+    if (!state->is_set || memcmp(state->name, name, sizeof name) != 0) {
+        state->is_set = true;
+        memcpy(state->name, name, sizeof name);
+        (void)SHA256_Init(&state->sha256);
+        (void)SHA256_Update(&state->sha256, name, sizeof name);
+    }
+
+    SHA256_CTX sha256 = state->sha256;
+    (void)SHA256_Update(&sha256, text, text_bytes);
+    (void)SHA256_Final(ret, &sha256);
+}
+
+#pragma GCC diagnostic pop
+
 struct key_id key_id_of(const char *client, const void *text, size_t text_bytes)
 {
     lk_assert(text_bytes <= KEY_TEXT_BYTES_MAX);
 
-    /* Hash the client's name with the key, so that two clients can choose the same key. The name is padded to a
-     * fixed width; otherwise client "ab" with key "c" would collide with client "a" with key "bc". */
-    uint8_t bytes[COMMAND_CLIENT_BYTES_MAX + KEY_TEXT_BYTES_MAX] = {0};
-    if (client != NULL) memcpy(bytes, client, strnlen(client, COMMAND_CLIENT_BYTES_MAX));
-    memcpy(bytes + COMMAND_CLIENT_BYTES_MAX, text, text_bytes);
-
     struct key_id id;
-    const struct version_id digest = version_id_of(bytes, COMMAND_CLIENT_BYTES_MAX + text_bytes);
-    memcpy(&id, digest.sha256, sizeof id);
+    uint8_t digest[SHA256_DIGEST_LENGTH];
+    key_digest(client, text, text_bytes, digest);
+    memcpy(&id, digest, sizeof id);
 
     /* Bit 63 distinguishes a key from a session, and seq 0 is not valid in a command. */
     return (struct key_id){(id.session & ~LOCKSTEP_KEY_IS_BRIEF) | UINT64_C(1) << 63, id.seq | 1};

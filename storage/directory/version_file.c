@@ -64,7 +64,7 @@ const char *version_needs_too_old(const struct version_needs *needs, uint32_t fo
     return NULL;
 }
 
-/* With EVP_sha256(), OpenSSL would look the algorithm up for each digest, and so for each idempotency key. */
+/* With EVP_sha256(), OpenSSL would look the algorithm up for each digest. */
 static EVP_MD *version_sha256;
 
 static void version_fetch_sha256(void)

@@ -143,6 +143,23 @@ TEST(the_same_key_with_another_request_is_refused)
     ck_assert_int_eq(propose("a"), 0);
 }
 
+TEST(the_id_of_a_key_is_that_of_every_release_whatever_was_hashed_before)
+{
+    static const struct {
+        const char *client;
+        struct key_id id;
+    } known[] = {
+        {"ann", {UINT64_C(0x8fd8cf9fe780d89b), UINT64_C(0xf829891c8d8a87f5)}},
+        {"an", {UINT64_C(0x8761abd789bf2a29), UINT64_C(0x3f9e8f82b2500cd1)}},
+        {NULL, {UINT64_C(0x89bab8cd84a9f812), UINT64_C(0x657288bd93be8711)}},
+    };
+
+    for (unsigned i = 0; i < 12; i++) {
+        const struct key_id id = key_id_of(known[i / 2 % 3].client, "a", 1);
+        ck_assert_mem_eq(&id, &known[i / 2 % 3].id, sizeof id);
+    }
+}
+
 TEST(a_key_belongs_to_one_client_and_is_no_session)
 {
     const struct key_id id = key_id_of("ann", "a", 1);
