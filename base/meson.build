@@ -10,6 +10,7 @@ lib_base = static_library(
   'dial.c',
   'fds.c',
   'formats.c',
+  'hash_set.c',
   'histogram.c',
   'json.c',
   'park.c',
