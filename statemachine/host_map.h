@@ -16,6 +16,9 @@
 
 enum { MAP_KEYSPACES = 16, MAP_PREFETCH_KEYS_MAX = 16 };
 
+/* Where the managed runtime of every release keeps the author's pairs. */
+enum { MAP_AUTHOR_KEYSPACE = 0 };
+
 /* Sums over the pairs of a keyspace. */
 struct map_totals {
     uint64_t count;

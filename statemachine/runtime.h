@@ -15,6 +15,7 @@
 #include "lockstep/entity.h"
 #include "lockstep/service.h"
 #include "lockstep/state.h"
+#include "lockstep/table.h"
 
 enum { APPLICATION_QUEUES_MAX = 256, APPLICATION_SHARDS_MAX = 64, APPLICATION_BACKFILLS_MAX = 16 };
 
@@ -121,6 +122,15 @@ struct unreadable_rows {
     uint64_t hash; /* of their keys */
 };
 
+/* What the state will be like once its indexes are built. Sizes count as for the quota. */
+struct index_forecast {
+    uint64_t peak_bytes; /* of the whole state, until then */
+    struct index_size {
+        uint64_t bytes;
+        uint64_t is_unfinished;                           /* calls will have to wait for it */
+    } indexes[LOCKSTEP_TABLES_MAX][LOCKSTEP_INDEXES_MAX]; /* in the order of the schema */
+};
+
 /* The first answer to a message. The reply is valid until the next command. */
 struct runtime_answer {
     uint64_t index, position;
@@ -183,6 +193,8 @@ struct lockstep_runtime {
     /* Since 0.7. If check_rows() is complete and yet rejects the upgrade, its only reason is that some rows cannot be
      * decoded. The node may let the upgrade pass if the active version cannot decode them either. */
     struct unreadable_rows (*describe_unreadable_rows)(void *machine);
+    /* Since 0.7. Only after check_rows() is complete. The result is valid until the next call. */
+    const struct index_forecast *(*forecast_indexes)(void *machine);
 };
 
 #define RUNTIME_NO_METHOD                                                                                              \

@@ -40,7 +40,7 @@ enum {
 };
 
 /* The keyspaces of the host's map: the author's pairs, the system rows, and notes that the state's hash leaves out. */
-enum managed_keyspace { MANAGED_PAIRS, MANAGED_ROWS, MANAGED_NOTES, MANAGED_KEYSPACES };
+enum managed_keyspace { MANAGED_PAIRS = MAP_AUTHOR_KEYSPACE, MANAGED_ROWS, MANAGED_NOTES, MANAGED_KEYSPACES };
 
 /* One run of one of the author's functions, and all that the run has done so far. */
 struct managed_call {

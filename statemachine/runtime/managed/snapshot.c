@@ -208,6 +208,7 @@ static int managed_convert_if_needed(struct managed *managed, struct lockstep_re
 /* The indexes follow the writes of convert(), so they are adopted before it, and built after it. */
 static int managed_take_over(struct managed *managed, struct lockstep_reader *reader, enum index_origin origin)
 {
+    tables_prepare_check(managed, reader->checks_pending_work != 0 && reader->tries_upgrade == 0);
     indexes_schedule(managed);
     const bool is_adopted = indexes_adopt(managed, origin);
     if (managed->call.failure < 0) return managed->call.failure;

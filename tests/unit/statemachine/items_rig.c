@@ -150,6 +150,8 @@ void items_close(void)
     direct_close(&machine);
 }
 
+static bool is_rollback;
+
 static void items_restore(unsigned indexes, uint8_t *snapshot, size_t bytes)
 {
     static char written_by[sizeof version.text];
@@ -166,6 +168,7 @@ static void items_restore(unsigned indexes, uint8_t *snapshot, size_t bytes)
     machine.written_by = written_by;
     machine.is_restart = is_restart;
     machine.is_substitute = is_substitute;
+    machine.checks_work = is_rollback;
     ck_assert_int_eq(direct_restore(&machine, snapshot, bytes, SIZE_MAX), 0);
     free(snapshot);
 }
@@ -276,6 +279,13 @@ void items_set_timers(unsigned count)
     struct managed *managed = machine.machine;
     for (uint64_t i = 0; i < count; i++)
         system_row_store(&managed->background, MANAGED_ROW_TIMER, NUMBER_KEY(i), "", 0, slice_of(""), 1);
+}
+
+void items_roll_back(unsigned indexes)
+{
+    is_rollback = true;
+    items_upgrade(indexes);
+    is_rollback = false;
 }
 
 struct background_state items_snapshot_counts(void)

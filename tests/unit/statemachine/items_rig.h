@@ -48,6 +48,7 @@ void items_close(void);
 
 /* Hand the state to a version with these indexes. With the same ones, this is a restart. */
 void items_upgrade(unsigned indexes);
+void items_roll_back(unsigned indexes); /* the same in the dry run of a rollback */
 
 /* The counts in a snapshot of the current state; and an upgrade from a snapshot with other counts. */
 struct background_state items_snapshot_counts(void);

@@ -286,6 +286,52 @@ TEST(the_dry_run_rejects_a_duplicate_that_the_first_steps_find)
     ck_assert_str_eq(items_dry_run(), "item/0001 and item/0003 have the same key in the unique index item.code");
 }
 
+TEST(the_dry_run_names_the_first_duplicate_of_a_large_table_and_counts_the_others)
+{
+    items_fill(LARGE);
+    for (unsigned id = LARGE; id < LARGE + 3; id++) ck_assert_int_eq(PUT(id, .code = LARGE - 1), 0);
+
+    items_upgrade(CODE);
+    ck_assert_str_eq(items_dry_run(),
+                     "item/2398 and item/2400 have the same key in the unique index item.code, and the "
+                     "table has 2 more duplicates");
+}
+
+TEST(duplicates_do_not_prevent_a_rollback)
+{
+    items_fill(10);
+    ck_assert_int_eq(PUT(3, .code = 2), 0);
+    items_roll_back(CODE);
+
+    static struct runtime_check check;
+    while (!check.is_complete) ck_assert_int_eq(managed_runtime.check_rows(machine.machine, &check), 0);
+    expect_text(check.text, "item/0001 and item/0003 have the same key");
+}
+
+/* item.code is built before item.tag is deleted. */
+TEST(the_forecast_has_the_size_of_each_index_and_the_peak_of_the_state)
+{
+    items_upgrade(TAG);
+    for (unsigned id = 0; id < LARGE; id++) ck_assert_int_eq(PUT(id, .tags = 7, .code = (uint16_t)(id + 1)), 0);
+    items_upgrade(CODE);
+    ck_assert_str_eq(items_dry_run(), "");
+    const struct index_forecast forecast = *managed_runtime.forecast_indexes(machine.machine);
+
+    uint64_t peak_bytes = 0;
+    while (items_have_work()) {
+        direct_tick(&machine, LOCKSTEP_TICK);
+        if (peak_bytes < items_report()->totals.bytes) peak_bytes = items_report()->totals.bytes;
+    }
+    ck_assert_double_eq_tol((double)forecast.peak_bytes, (double)peak_bytes, 100);
+
+    const uint64_t indexed_bytes = items_report()->totals.bytes;
+    items_upgrade(0);
+    (void)items_settle();
+    ck_assert(forecast.indexes[0][0].is_unfinished);
+    ck_assert_double_eq_tol((double)forecast.indexes[0][0].bytes,
+                            (double)(indexed_bytes - items_report()->totals.bytes), 200);
+}
+
 TEST(an_old_duplicate_is_reported_and_its_index_is_in_service)
 {
     items_fill(LARGE);

@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* check.c - decodes every row and compares it with its indexes, for the dry run and for the kit's invariant.
- * An unfinished index has nothing to compare, so only its function is tried. No command runs during a pass.
+ * An unfinished index has nothing to compare, so only its function is tried. The dry run also adds up the sizes of the
+ * indexes, and searches for duplicates. No command runs during a pass.
  * Thread: the state machine thread. */
 #include <inttypes.h>
 #include <stdio.h>
+#include <sys/param.h>
 #include <xxhash.h>
 
 #include "base/text.h"
@@ -51,16 +53,24 @@ static bool check_entries(struct check_step *step, const struct checked_table *c
                           const struct decoded_row *row)
 {
     struct managed *managed = step->managed;
+    struct table_engine *engine = &managed->tables;
     const struct index *index = &checked->indexes[number];
-    const struct index_state *state = &checked->states[number];
-    if (!index_is_readable(state)) return entries_compute(managed, index, row, &managed->tables.after, step->why) == 0;
+    const bool is_readable = index_is_readable(&checked->states[number]);
 
-    const enum entries_result result =
-        entries_verify(managed, index, row, &step->pass->entry_counts[number], step->why);
-    if (result != ENTRIES_DUPLICATE) return result == ENTRIES_CORRECT;
+    enum entries_result result = ENTRIES_CORRECT;
+    if (is_readable)
+        result = entries_verify(managed, index, row, &step->pass->entry_counts[number], step->why);
+    else if (entries_compute(managed, index, row, &engine->after, step->why) != 0)
+        result = ENTRIES_UNKNOWN;
 
-    /* Duplicates that were reported before this upgrade must not prevent it, because it may be an urgent rollback. */
-    return step->is_dry_run && (state->flaws & INDEX_HAS_DUPLICATES) != 0;
+    if (!step->is_dry_run || result == ENTRIES_MISSING || result == ENTRIES_UNKNOWN) return result == ENTRIES_CORRECT;
+    forecast_add_entries(&engine->forecast.indexes[step->pass->table][number], &engine->after);
+
+    /* Duplicates that were reported before this upgrade must not prevent it, because it may be their repair. */
+    const bool may_be_duplicate = is_readable ? result == ENTRIES_DUPLICATE : index->spec->is_unique;
+    if (may_be_duplicate && (engine->known_duplicates[step->pass->table] >> number & 1) == 0)
+        duplicates_add(&engine->duplicates, number, row, &engine->after);
+    return true;
 }
 
 static bool check_row(struct check_step *step, const struct checked_table *checked, struct lockstep_range pair)
@@ -88,7 +98,53 @@ static bool check_row(struct check_step *step, const struct checked_table *check
     return is_correct;
 }
 
-/* Check the next rows of the current table, and move to the next table after the last row. false = see `why`. */
+/* Returns whether the search needs no further row. */
+static bool check_row_names_duplicate(const struct check_step *step, const struct checked_table *checked,
+                                      struct lockstep_range pair)
+{
+    struct table_engine *engine = &step->managed->tables;
+    const struct index *index = &checked->indexes[engine->duplicates.index_number];
+    char why[WHY_BYTES];
+
+    struct decoded_row row;
+    row_decode(step->managed, checked->table, pair, NULL, &row);
+    (void)entries_compute(step->managed, index, &row, &engine->after, why);
+    const bool is_finished = duplicates_name_pair(&engine->duplicates, index, &row, &engine->after);
+
+    row_release(&row);
+    managed_call_progresses(&step->managed->call);
+    return is_finished;
+}
+
+static bool check_entry_counts(struct check_step *step, const struct checked_table *checked)
+{
+    for (size_t i = 0; i < checked->index_count; i++) {
+        const struct index *index = &checked->indexes[i];
+        const bool may_have_more = step->pass->has_unreadable_row || checked->states[i].phase == INDEX_SWEEPING;
+        if (!index_is_readable(&checked->states[i]) || may_have_more) continue;
+        if (!entries_verify_count(step->managed, index, step->pass->entry_counts[i], step->why)) return false;
+    }
+    return true;
+}
+
+/* Move to the next table, or read this one again to name its first duplicate. false = see `why`. */
+static bool check_end_table(struct check_step *step, const struct checked_table *checked)
+{
+    struct table_engine *engine = &step->managed->tables;
+    struct duplicate_search *duplicates = &engine->duplicates;
+    struct table_pass *pass = step->pass;
+    if (!pass->names_duplicate && !check_entry_counts(step, checked)) return false;
+
+    const bool names_duplicate = !pass->names_duplicate && duplicates->count > 0 && duplicates->why[0] == 0;
+    *pass = (struct table_pass){.table = pass->table + (names_duplicate ? 0 : 1), .names_duplicate = names_duplicate};
+    if (names_duplicate || !step->is_dry_run) return true;
+
+    /* A rollback may be urgent, and loses nothing by the duplicates. */
+    duplicates_end_table(duplicates);
+    return duplicates->why[0] == 0 || engine->is_rollback || reason_format(step->why, "%s", duplicates->why);
+}
+
+/* Check the next rows of the current table. false = see `why`. */
 static bool check_table(struct check_step *step)
 {
     struct lockstep_map *map = step->managed->call.map;
@@ -101,7 +157,8 @@ static bool check_table(struct check_step *step)
     rows.key = (struct lockstep_bytes){pass->cursor, pass->cursor_bytes};
 
     while (map->next(map, MANAGED_PAIRS, &rows)) {
-        if (!check_row(step, &checked, rows)) return false;
+        if (pass->names_duplicate && check_row_names_duplicate(step, &checked, rows)) break;
+        if (!pass->names_duplicate && !check_row(step, &checked, rows)) return false;
         if (--step->rows_left > 0) continue;
 
         memcpy(pass->cursor, rows.key.at, rows.key.count);
@@ -109,15 +166,7 @@ static bool check_table(struct check_step *step)
         return true;
     }
 
-    for (size_t i = 0; i < checked.index_count; i++) {
-        const struct index *index = &checked.indexes[i];
-        const bool may_have_more = pass->has_unreadable_row || checked.states[i].phase == INDEX_SWEEPING;
-        if (!index_is_readable(&checked.states[i]) || may_have_more) continue;
-        if (!entries_verify_count(step->managed, index, pass->entry_counts[i], step->why)) return false;
-    }
-
-    *pass = (struct table_pass){.table = pass->table + 1};
-    return true;
+    return check_end_table(step, &checked);
 }
 
 static int check_enter_step(void *argument)
@@ -137,6 +186,23 @@ void tables_check_all(struct managed *managed)
 }
 
 /* --- the dry run --- */
+
+void tables_prepare_check(struct managed *managed, bool is_rollback)
+{
+    struct table_engine *engine = &managed->tables;
+    engine->is_rollback = is_rollback;
+
+    for (size_t i = 0; i < engine->table_count; i++) {
+        const struct lockstep_table_spec *table = engine->schema->tables[i];
+        engine->known_duplicates[i] = 0;
+
+        for (size_t k = 0; k < table_index_count(table); k++) {
+            const struct index index = index_of(table, table->indexes[k]);
+            if ((catalog_load(managed, &index).state.flaws & INDEX_HAS_DUPLICATES) != 0)
+                engine->known_duplicates[i] |= (uint16_t)(1U << k);
+        }
+    }
+}
 
 bool tables_need_check(const struct managed *managed)
 {
@@ -167,7 +233,7 @@ int tables_check_rows(struct managed *managed, struct runtime_check *ret)
 
     const int returned = managed_run_author(managed, check_enter_step, &step);
     const int result = managed_call_end(call, returned, NULL);
-    ret->done += CHECK_ROWS_PER_STEP - step.rows_left;
+    ret->done = MIN(ret->done + CHECK_ROWS_PER_STEP - step.rows_left, ret->total);
 
     /* The author's check() comes next, and counts from 0. */
     if (!tables_need_check(managed) && managed->definition->check != NULL) ret->done = ret->total = 0;
@@ -180,6 +246,11 @@ int tables_check_rows(struct managed *managed, struct runtime_check *ret)
 int tables_finish_check(const struct managed *managed, struct runtime_check *ret)
 {
     const struct table_engine *engine = &managed->tables;
+    const char *warning = engine->duplicates.why;
+    if (warning[0] == 0 && engine->duplicates.is_incomplete)
+        warning = "some rows were not searched for duplicates in a unique index, because memory has run out";
+
+    if (warning[0] != 0) text_append(ret->text, sizeof ret->text, "%s%s", ret->text[0] != 0 ? "; " : "", warning);
     if (engine->unreadable.count == 0) return 0;
 
     snprintf(ret->text, sizeof ret->text, "%s", engine->first_unreadable);

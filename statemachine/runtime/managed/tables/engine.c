@@ -68,6 +68,7 @@ void table_engine_open(struct managed *managed)
 void table_engine_close(struct managed *managed)
 {
     for (size_t i = 0; i < managed->tables.table_count; i++) message_check_close(managed->tables.message_checks[i]);
+    duplicates_end_table(&managed->tables.duplicates);
     entry_list_close(&managed->tables.probe);
     entry_list_close(&managed->tables.after);
     entry_list_close(&managed->tables.before);

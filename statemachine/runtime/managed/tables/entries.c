@@ -207,6 +207,14 @@ bool entry_is_stale(struct managed *managed, const struct index *index, const st
     return bsearch(&pair->key, list->entries, list->count, sizeof *list->entries, entries_compare) == NULL;
 }
 
+void entries_describe_duplicate(const struct index *index, struct lockstep_bytes id, struct lockstep_bytes other_id,
+                                char why[WHY_BYTES])
+{
+    const char *table = index->table->name;
+    reason_format(why, "%s/%s and %s/%s have the same key in the unique index %s", table, bytes_show(id).text, table,
+                  bytes_show(other_id).text, index_name(index));
+}
+
 bool entry_has_duplicate(struct managed *managed, const struct index *index, struct lockstep_bytes entry,
                          const struct decoded_row *row, char why[WHY_BYTES])
 {
@@ -216,8 +224,7 @@ bool entry_has_duplicate(struct managed *managed, const struct index *index, str
     while (index->spec->is_unique && map->next(map, MANAGED_ROWS, &equals)) {
         if (entries_compare(&equals.key, &entry) == 0 || entry_is_stale(managed, index, &equals)) continue;
 
-        reason_format(why, "%s/%s and %s have the same key in the unique index %s", row->table->name,
-                      bytes_show(entry_id(&equals)).text, bytes_show(row->key).text, index_name(index));
+        entries_describe_duplicate(index, entry_id(&equals), row->id, why);
         return true;
     }
     return false;

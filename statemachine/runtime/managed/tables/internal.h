@@ -164,6 +164,9 @@ void entry_put(struct managed *managed, struct lockstep_bytes entry, const struc
  * tables.probe. */
 bool entry_is_stale(struct managed *managed, const struct index *index, const struct lockstep_range *pair);
 
+void entries_describe_duplicate(const struct index *index, struct lockstep_bytes id, struct lockstep_bytes other_id,
+                                char why[WHY_BYTES]);
+
 /* In a unique index, look for another row with the key of this entry. If there is one, name both in `why`. */
 bool entry_has_duplicate(struct managed *managed, const struct index *index, struct lockstep_bytes entry,
                          const struct decoded_row *row, char why[WHY_BYTES]);
@@ -271,8 +274,26 @@ bool token_read(struct lockstep_state *state, struct lockstep_bytes token, enum 
 
 /* Advance an unfinished index by about tables.step_cost, in a call of its own. Returns 0, a negative fault, or a
  * code with the reason in `why`, and then nothing has changed. A step also sets `why` if it succeeds but has found a
- * difference or a duplicate. *cost grows by the work that was done. */
+ * difference. *cost grows by the work that was done. */
 int index_step(struct managed *managed, const struct index *index, uint64_t *cost, char why[WHY_BYTES]);
+
+/* --- duplicates.c. `list` has the entries of `row` in a unique index. --- */
+
+/* Note a row's keys. The rows of a table must come in the order of their ids. */
+void duplicates_add(struct duplicate_search *search, size_t index_number, const struct decoded_row *row,
+                    const struct entry_list *list);
+
+/* Offer the rows again, for the index search->index_number. Returns true, normally with search->why set, when no further
+ * row is needed. */
+bool duplicates_name_pair(struct duplicate_search *search, const struct index *index, const struct decoded_row *row,
+                          const struct entry_list *list);
+
+/* Free the hashes. Also takes a search that has not begun. */
+void duplicates_end_table(struct duplicate_search *search);
+
+/* --- forecast.c --- */
+
+void forecast_add_entries(struct index_size *size, const struct entry_list *list);
 
 /* --- background.c: members of struct background_hooks --- */
 

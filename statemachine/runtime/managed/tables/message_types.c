@@ -14,12 +14,18 @@ enum {
     TYPE_MESSAGE = 3,
     TYPE_ENUM = 4,
     TYPE_OPTIONS = 7,
+    TYPE_RESERVED_RANGE = 9,
+    TYPE_RESERVED_NAME = 10,
+    RANGE_START = 1,
+    RANGE_END = 2,
     OPTIONS_MAP_ENTRY = 7,
     FIELD_NUMBER = 3,
     FIELD_LABEL = 4,
     FIELD_KIND = 5,
     FIELD_TYPE = 6,
+    FIELD_DEFAULT = 7,
     FIELD_ONEOF = 9,
+    LABEL_REQUIRED = 2,
     LABEL_REPEATED = 3,
     ENUM_VALUE = 2,
     VALUE_NUMBER = 2,
@@ -93,18 +99,48 @@ bool message_type_is_map_entry(const struct message_type *type)
     return message_last(options, OPTIONS_MAP_ENTRY).value != 0;
 }
 
+bool message_type_reserves_number(const struct message_type *type, uint32_t number)
+{
+    struct lockstep_wire wire = lockstep_wire_of(type->descriptor.data, type->descriptor.size);
+    for (struct lockstep_wire_field item; message_next(&wire, TYPE_RESERVED_RANGE, &item);) {
+        const struct slice range = message_bytes(item);
+        if (number >= message_last(range, RANGE_START).value && number < message_last(range, RANGE_END).value)
+            return true;
+    }
+    return false;
+}
+
+bool message_type_reserves_name(const struct message_type *type, struct slice name)
+{
+    struct lockstep_wire wire = lockstep_wire_of(type->descriptor.data, type->descriptor.size);
+    for (struct lockstep_wire_field item; message_next(&wire, TYPE_RESERVED_NAME, &item);)
+        if (slice_equals(message_bytes(item), name)) return true;
+    return false;
+}
+
 static struct message_field message_field_of(const struct message_type *type, struct slice descriptor)
 {
-    struct message_field field = {.number = (uint32_t)message_last(descriptor, FIELD_NUMBER).value,
-                                  .kind = (enum message_kind)message_last(descriptor, FIELD_KIND).value,
-                                  .name = message_bytes(message_last(descriptor, DESCRIPTOR_NAME)),
-                                  .type = message_bytes(message_last(descriptor, FIELD_TYPE)),
-                                  .is_repeated = message_last(descriptor, FIELD_LABEL).value == LABEL_REPEATED};
-    (void)slice_split(&field.type, '.');
+    struct message_field field = {.name = slice_of(""), .type = slice_of(""), .default_text = slice_of("")};
+    struct lockstep_wire wire = lockstep_wire_of(descriptor.data, descriptor.size);
 
-    /* An `optional` field of proto3 is in a oneof of its own. */
-    const bool is_in_oneof = message_last(descriptor, FIELD_ONEOF).number != 0;
-    field.has_presence = !type->is_proto3 || is_in_oneof || field.kind == MESSAGE_NESTED;
+    for (struct lockstep_wire_field item; lockstep_wire_next(&wire, &item) == 1;) {
+        switch (item.number) {
+        case DESCRIPTOR_NAME: field.name = message_bytes(item); break;
+        case FIELD_NUMBER: field.number = (uint32_t)item.value; break;
+        case FIELD_KIND: field.kind = (enum message_kind)item.value; break;
+        case FIELD_TYPE: field.type = message_bytes(item); break;
+        case FIELD_DEFAULT: field.default_text = message_bytes(item); break;
+        case FIELD_ONEOF: field.oneof = (uint32_t)item.value + 1; break;
+        case FIELD_LABEL:
+            field.is_repeated = item.value == LABEL_REPEATED;
+            field.is_required = item.value == LABEL_REQUIRED;
+            break;
+        default: break;
+        }
+    }
+
+    (void)slice_split(&field.type, '.');
+    field.has_presence = !type->is_proto3 || field.oneof != 0 || field.kind == MESSAGE_NESTED;
     return field;
 }
 
@@ -128,6 +164,57 @@ bool message_field_next(const struct message_type *type, struct lockstep_wire *w
 
     *ret = message_field_of(type, message_bytes(item));
     return true;
+}
+
+bool message_enum_next(struct lockstep_wire *wire, struct message_enum_value *ret)
+{
+    struct lockstep_wire_field item;
+    if (!message_next(wire, ENUM_VALUE, &item)) return false;
+
+    ret->number = (int32_t)message_last(message_bytes(item), VALUE_NUMBER).value;
+    ret->name = message_bytes(message_last(message_bytes(item), DESCRIPTOR_NAME));
+    return true;
+}
+
+struct type_visit {
+    void (*visit)(void *context, struct slice name);
+    void *context;
+    char name[512];
+};
+
+/* Extend the name of a scope by a word. Returns the new size, or 0 if that does not fit. */
+static size_t type_visit_enter(struct type_visit *visit, size_t scope_bytes, struct slice word)
+{
+    if (scope_bytes + 1 + word.size > sizeof visit->name) return 0;
+
+    if (scope_bytes > 0) visit->name[scope_bytes++] = '.';
+    memcpy(visit->name + scope_bytes, word.data, word.size);
+    return scope_bytes + word.size;
+}
+
+/* NOLINTNEXTLINE(misc-no-recursion): each level makes the name longer. */
+static void type_visit_scope(struct type_visit *visit, struct slice scope, uint32_t number, size_t scope_bytes)
+{
+    struct lockstep_wire wire = lockstep_wire_of(scope.data, scope.size);
+    for (struct lockstep_wire_field item; message_next(&wire, number, &item);) {
+        const struct slice word = message_bytes(message_last(message_bytes(item), DESCRIPTOR_NAME));
+        const size_t name_bytes = type_visit_enter(visit, scope_bytes, word);
+        if (name_bytes == 0) continue;
+
+        visit->visit(visit->context, slice_of_bytes(visit->name, name_bytes));
+        type_visit_scope(visit, message_bytes(item), TYPE_MESSAGE, name_bytes);
+    }
+}
+
+void message_types_visit(struct slice descriptors, void (*visit)(void *context, struct slice name), void *context)
+{
+    struct type_visit state = {.visit = visit, .context = context};
+    struct lockstep_wire wire = lockstep_wire_of(descriptors.data, descriptors.size);
+
+    for (struct lockstep_wire_field item; message_next(&wire, SET_FILE, &item);) {
+        const struct slice package = message_bytes(message_last(message_bytes(item), FILE_PACKAGE));
+        type_visit_scope(&state, message_bytes(item), FILE_MESSAGE, type_visit_enter(&state, 0, package));
+    }
 }
 
 struct slice message_enum_name(const struct message_type *type, int32_t value)

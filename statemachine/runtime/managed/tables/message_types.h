@@ -38,10 +38,23 @@ struct message_type {
 struct message_field {
     uint32_t number;
     enum message_kind kind;
-    struct slice name, type; /* the type is that of a message or an enum, without the first dot */
-    bool is_repeated;
+    struct slice name, type;   /* the type is that of a message or an enum, without the first dot */
+    struct slice default_text; /* as in [default = ...] of proto2; otherwise empty */
+    uint32_t oneof;            /* counted from 1; 0 = none. An `optional` field of proto3 is in a oneof of its own */
+    bool is_repeated, is_required;
     bool has_presence; /* its default value is printed if it is set */
 };
+
+struct message_enum_value {
+    int32_t number;
+    struct slice name;
+};
+
+/* Whether a message without this field counts as having its default, rather than as having no value. */
+static inline bool message_field_has_default(const struct message_field *field)
+{
+    return !field->is_repeated && field->oneof == 0 && field->kind != MESSAGE_NESTED;
+}
 
 /* Advance to the next occurrence of a field, or return false. */
 bool message_next(struct lockstep_wire *wire, uint32_t number, struct lockstep_wire_field *ret);
@@ -57,10 +70,18 @@ static inline struct slice message_bytes(struct lockstep_wire_field field)
 /* name  such as "shop.v1.Order.Status" */
 bool message_type_find(struct slice descriptors, struct slice name, struct message_type *ret);
 bool message_type_is_map_entry(const struct message_type *type);
+bool message_type_reserves_number(const struct message_type *type, uint32_t number);
+bool message_type_reserves_name(const struct message_type *type, struct slice name);
 bool message_field_find(const struct message_type *type, uint32_t number, struct message_field *ret);
 
 /* Advance to the type's next field, or return false. `wire` begins as a reader of type->descriptor. */
 bool message_field_next(const struct message_type *type, struct lockstep_wire *wire, struct message_field *ret);
+
+/* The same for the values of an enum. */
+bool message_enum_next(struct lockstep_wire *wire, struct message_enum_value *ret);
+
+/* Call `visit` with the full name of each message, unless that has more than 512 bytes. */
+void message_types_visit(struct slice descriptors, void (*visit)(void *context, struct slice name), void *context);
 
 /* Empty if the enum has no such value. */
 struct slice message_enum_name(const struct message_type *type, int32_t value);

@@ -58,7 +58,7 @@ static bool index_build_row(struct index_run *run, const struct decoded_row *row
 
     if (code != 0) run->record.state.flaws |= INDEX_HAS_GAPS;
     for (size_t i = 0; i < list->count; i++) {
-        if (entry_has_duplicate(managed, run->index, list->entries[i], row, run->why))
+        if (entry_has_duplicate(managed, run->index, list->entries[i], row, why))
             run->record.state.flaws |= INDEX_HAS_DUPLICATES;
         entry_put(managed, list->entries[i], row);
     }

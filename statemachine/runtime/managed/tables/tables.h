@@ -6,6 +6,7 @@
 #define LOCKSTEP_STATEMACHINE_RUNTIME_MANAGED_TABLES_TABLES_H
 
 #include "base/buffer.h"
+#include "base/hash_set.h"
 #include "lockstep/table.h"
 #include "statemachine/runtime/background/background.h"
 
@@ -28,6 +29,21 @@ struct table_pass {
     size_t cursor_bytes;
     uint8_t cursor[LOCKSTEP_STATE_KEY_BYTES_MAX];
     bool has_unreadable_row; /* in this table */
+    bool names_duplicate;    /* this table is read a second time, for duplicates_name_pair() */
+};
+
+/* A dry run's search for duplicates in the table that its pass is in. */
+struct duplicate_search {
+    struct hash_set hashes; /* of the keys so far */
+    uint64_t count;         /* of the keys that an earlier row has, too */
+
+    /* The first of those. */
+    size_t index_number, key_bytes, id_bytes;
+    uint8_t entry[LOCKSTEP_STATE_KEY_BYTES_MAX];
+
+    /* Of all tables so far. */
+    char why[WHY_BYTES]; /* "" = no pair is known */
+    bool is_incomplete;  /* memory has run out */
 };
 
 /* A part of struct managed. None of this is replicated. */
@@ -72,6 +88,11 @@ struct table_engine {
     struct table_pass pass;
     struct unreadable_rows unreadable;
     char first_unreadable[WHY_BYTES];
+    bool is_rollback;
+    uint16_t
+        known_duplicates[LOCKSTEP_TABLES_MAX]; /* a bit for each index in which the previous version has met some */
+    struct duplicate_search duplicates;
+    struct index_forecast forecast;
 };
 
 /* --- schema.c --- */
@@ -126,15 +147,23 @@ void indexes_schedule(struct managed *managed);
 /* Compare all rows with their indexes, in the open call. Rejects that call if they differ. */
 void tables_check_all(struct managed *managed);
 
+/* Note what the dry run's check must know about the state before the upgrade changes the catalog. */
+void tables_prepare_check(struct managed *managed, bool is_rollback);
+
 /* Whether the dry run has rows left to compare. */
 bool tables_need_check(const struct managed *managed);
 
 /* Compare the next rows, as check_rows() of struct lockstep_runtime does. */
 int tables_check_rows(struct managed *managed, struct runtime_check *ret);
 
-/* End the dry run's check, whose other parts have passed. Returns 0; or an error, with its text in ret->text, if some
- * rows cannot be decoded. */
+/* End the dry run's check, whose other parts have passed. Returns 0, perhaps with a warning in ret->text; or an error,
+ * with its text there, if some rows cannot be decoded. */
 int tables_finish_check(const struct managed *managed, struct runtime_check *ret);
+
+/* --- forecast.c --- */
+
+/* forecast_indexes() of struct lockstep_runtime. */
+const struct index_forecast *tables_forecast(void *machine);
 
 /* --- browse.c --- */
 
