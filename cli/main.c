@@ -298,6 +298,20 @@ static bool standard_descriptors_hold(void)
     return true;
 }
 
+/* Keep the arguments as the user could type them again. Parsing reorders them. */
+static void cli_quote_line(struct cli *cli, char **argv, int argc)
+{
+    static char line[TEXT_SHELL_WORD_BYTES_MAX], line_end[TEXT_SHELL_WORD_BYTES_MAX];
+    char *to = line;
+    for (int i = 0; i < argc; i++) {
+        if (strcmp(argv[i], "--") == 0) to = line_end;
+        text_append(to, sizeof line, " %s", text_shell_word(argv[i]).text);
+    }
+
+    cli->line = line;
+    cli->line_end = line_end;
+}
+
 int main(int argc, char **argv)
 {
     /* Helper processes run this same binary. Each of these calls returns only if argv does not select its helper. */
@@ -333,6 +347,8 @@ int main(int argc, char **argv)
     int words;
     cli.command = help_find_command((const char *const *)argv, argc, &words);
     if (cli.command == NULL) return no_such_command(&cli, argv, argc);
+
+    if (cli.command->shows_how_to_confirm) cli_quote_line(&cli, argv, argc);
 
     int rc = read_arguments(&cli, argv + words, argc - words);
     if (rc == EXIT_OK && cli.shard != 0) rc = group_client_select_shard(&cli);

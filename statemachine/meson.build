@@ -39,6 +39,13 @@ endforeach
 
 lib_statemachine = static_library(
   'statemachine',
+  'comparison/comparison.c',
+  'comparison/declarations.c',
+  'comparison/findings.c',
+  'comparison/index_plan.c',
+  'comparison/misreadings.c',
+  'comparison/suspects.c',
+  'comparison/type_pairs.c',
   'map/hashed.c',
   'map/huge_pages.c',
   'map/layers.c',
@@ -54,6 +61,7 @@ lib_statemachine = static_library(
   'runner/crash.c',
   'runner/disk_reads.c',
   'runner/dry_run_checks.c',
+  'runner/dry_run_comparison.c',
   'runner/elf_file.c',
   'runner/events.c',
   'runner/exceptions.c',

@@ -118,6 +118,13 @@ FOLDERS = {
         + [f"extensions/entities/runtime/{lower}/" for lower in ENTITY_LAYERS[:height]]
         for height, layer in enumerate(ENTITY_LAYERS)
     },
+    "statemachine/comparison": [
+        "base/",
+        "lockstep/",
+        "statemachine/host_map.h",
+        "statemachine/runtime.h",
+        "statemachine/runtime/managed/tables/message_types.h",
+    ],
     "statemachine/runner": [
         "base/",
         "lockstep/",
@@ -128,6 +135,7 @@ FOLDERS = {
         "storage/configuration.h",
         "storage/directory/version_file.h",
         "storage/snapshot/manifest.h",
+        "statemachine/comparison/",
         "statemachine/map/map.h",
         "statemachine/runtime.h",
         "statemachine/runtime/managed/managed.h",

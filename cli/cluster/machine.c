@@ -766,7 +766,8 @@ const struct command command_machine_upgrade = {
                "  lockstep machine upgrade --configured     # after a new package or image\n"
                "The dry run applies no commands. To see which replies would change, first run 'lockstep machine "
                "replay --machine FILE.so'.\n"
-               "You must confirm the upgrade if the dry run shows that rows or keys of a managed state disappear, that "
+               "You must confirm the upgrade if the dry run shows that the new version would misread stored rows, that "
+               "rows or keys of a managed state disappear, that the state outgrows its quota, that "
                "the version text changes but the plugin has no convert(), that a plain state has a different hash() "
                "under the same version text, that the plugin lacks SQL migrations that have run, or that commands "
                "would wait for more than 2 s. If the "
@@ -774,7 +775,8 @@ const struct command command_machine_upgrade = {
                "until they are complete. It exits with status 6 if one stops, and with 5 if another version becomes "
                "active meanwhile.\n"
                "To roll back, pass the older plugin, or its SHA-256 from 'lockstep machine versions'. This works "
-               "even if the active version crashes on new commands. The dry run also tries the way back. If there is "
+               "even if the active version crashes on new commands. A rollback asks only if data would be misread or "
+               "lost. The dry run also tries the way back. If there is "
                "none, the command warns before it changes anything, and on a terminal you must confirm. If the active "
                "plugin cannot read the snapshots that the new plugin's runtime writes, a script must confirm, "
                "too. --force with --confirm skips both the way back and the comparison of the rows.\n" DETAILS_DEPLOY
@@ -789,6 +791,7 @@ const struct command command_machine_upgrade = {
     .talks = true,
     .takes_shard = true,
     .timeout = "no limit while the cluster answers",
+    .shows_how_to_confirm = true,
     .flags = upgrade_flags,
     .run = machine_upgrade_run,
 };

@@ -239,9 +239,13 @@ int cli_confirm(const struct cli *cli, int flag, const char *cluster)
 {
     const char *given = cli->values[flag];
     char line[LOCKSTEP_NAME_BYTES_MAX + 2];
-    if (given == NULL && (cli->json || !isatty(STDIN_FILENO)))
-        return cli_fail(cli, EXIT_REFUSED, cli->command->name, "to proceed, pass --confirm with the cluster's name",
-                        "nothing was changed: confirmation is required");
+    if (given == NULL && (cli->json || !isatty(STDIN_FILENO))) {
+        char advice[2 * TEXT_SHELL_WORD_BYTES_MAX] = "to proceed, pass --confirm with the cluster's name";
+        if (cli->line != NULL)
+            text_append(advice, sizeof advice, ":" TEXT_ADVICE_BREAK "%s%s --confirm %s%s", cli->program, cli->line,
+                        text_shell_word(cluster).text, cli->line_end);
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name, advice, "nothing was changed: confirmation is required");
+    }
 
     if (given == NULL) {
         printf("to continue, type the cluster's name: ");

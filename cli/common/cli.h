@@ -43,6 +43,7 @@ struct cli_override {
 struct cli {
     const struct command *command;
     const char *program;               /* argv[0], quoted for lines that the user may copy */
+    const char *line, *line_end;       /* with shows_how_to_confirm: the quoted arguments, up to and from any -- */
     bool json;                         /* -o json */
     bool terminal;                     /* standard output is a terminal */
     const char *to;                    /* NULL = not given */
@@ -78,18 +79,20 @@ enum help_group {
 #define HELP_GROUP_ENTITY_CLIENT WITH_ENTITIES(HELP_GROUP_ENTITIES, HELP_GROUP_OTHER)
 
 struct command {
-    const char *name;             /* one or two words */
-    enum help_group group;        /* required */
-    const char *words;            /* the arguments, as help shows them: "OLD [NEW]", "COMMAND..."; NULL = takes none */
-    int words_max;                /* 0 = as `words` says */
-    const char *text;             /* one line for help, at most 60 characters */
-    const char *details;          /* NULL, or paragraphs for `help NAME` (prose.h), ending in a newline */
-    bool talks;                   /* takes --to, --timeout and cli_tls_flags */
-    bool reads_from;              /* with `talks`: the members are named by --from, and not by --to */
-    bool takes_shard;             /* with `talks`: takes --shard */
-    bool is_helper;               /* other programs run the command, so lists for display leave it out */
-    bool overrides;               /* takes --TABLE.KEY VALUE */
-    const char *timeout;          /* the default of --timeout, for help; NULL = 10s */
+    const char *name;      /* one or two words */
+    enum help_group group; /* required */
+    const char *words;     /* the arguments, as help shows them: "OLD [NEW]", "COMMAND..."; NULL = takes none */
+    bool
+        shows_how_to_confirm; /* it may be urgent, so cli_confirm() prints the whole command, with the cluster's name */
+    int words_max;            /* 0 = as `words` says */
+    const char *text;         /* one line for help, at most 60 characters */
+    const char *details;      /* NULL, or paragraphs for `help NAME` (prose.h), ending in a newline */
+    bool talks;               /* takes --to, --timeout and cli_tls_flags */
+    bool reads_from;          /* with `talks`: the members are named by --from, and not by --to */
+    bool takes_shard;         /* with `talks`: takes --shard */
+    bool is_helper;           /* other programs run the command, so lists for display leave it out */
+    bool overrides;           /* takes --TABLE.KEY VALUE */
+    const char *timeout;      /* the default of --timeout, for help; NULL = 10s */
     const struct cli_flag *flags; /* NULL = none */
     int variant;                  /* tells apart the commands that share a `run` */
     int (*run)(struct cli *cli);  /* returns the exit code */

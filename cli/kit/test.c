@@ -19,6 +19,7 @@
 #include "kit/testing/shrink.h"
 #include "cli/kit/run.h"
 #include "cli/kit/simulate.h"
+#include "statemachine/comparison/comparison.h"
 
 enum {
     FLAG_FROM,
@@ -50,6 +51,7 @@ struct machine_test {
     struct frames frames; /* of the failure */
     const char *simulator_failure;
     struct omissions not_simulated;
+    struct findings suspects; /* the changes since the old version that could affect a cluster's rows */
     uint64_t commands, refusals, ticks, queries, answers, dead_letters;
     uint64_t own_queries, own_answers; /* without the queries that lockstep answers for an operator */
     struct limits_counts limits;
@@ -488,6 +490,25 @@ static Output__TestFailure *test_output_failure(const struct failure *f, const s
     return ret;
 }
 
+/* The script's rows may lack the values that a cluster has, so these are shown even after a pass.
+ * output  NULL = print them */
+static void test_print_suspects(const struct machine_test *test, Output__Tested *output)
+{
+    static struct finding lines[FINDING_LEVELS][FINDINGS_PER_LEVEL + 1];
+
+    for (enum finding_level level = FINDING_DRAWBACK; level < FINDING_LEVELS; level++) {
+        for (size_t i = 0; findings_get(&test->suspects, level, i, &lines[level][i]); i++) {
+            if (output != NULL)
+                OUTPUT_ADD(output, schema_changes, lines[level][i].text);
+            else
+                printf("%s: %s\n", level == FINDING_NOTE ? "note" : "warning", lines[level][i].text);
+        }
+
+        if (output == NULL && level == FINDING_DRAWBACK && test->suspects.levels[level].count > 0)
+            puts("`machine upgrade` will ask for confirmation if such a change affects a stored row");
+    }
+}
+
 static void test_print_json(const struct machine_test *test, const Output__Checked *lint)
 {
     const struct limits_counts *c = &test->limits;
@@ -504,6 +525,7 @@ static void test_print_json(const struct machine_test *test, const Output__Check
     for (size_t i = 0; i < test->not_simulated.count; i++)
         OUTPUT_ADD(output, not_simulated, test->not_simulated.texts[i]);
 
+    test_print_suspects(test, output);
     test_print_unreached(test, output);
     if (test->failure.probe != NULL) output->failure = test_output_failure(&test->failure, &test->frames);
     output_print(output);
@@ -520,6 +542,7 @@ static int test_report(const struct machine_test *test)
 
         /* This is no failure, because the author may have intended it. It may explain one. */
         if (test->advice[0] != 0) printf("warning: %s\n", test->advice);
+        test_print_suspects(test, NULL);
     }
 
     unsigned errors = test->skips_symbols ? 0 : lint_print(&test->machine, test->cli->values[FLAG_ALLOW], lint);
@@ -562,6 +585,9 @@ static int test_run(struct cli *cli)
                    test.seed);
         fflush(stdout);
 
+        if (test.old.declarations != NULL)
+            comparison_list_suspects(test.old.declarations, test.machine.declarations, &test.suspects);
+
         test_rounds(&test, &test.machine, test.wanted);
         test_rounds(&test, &test.old, test.wanted_old);
         if (test.failure.probe == NULL && !cli->json) test_print_probes(&test);
@@ -576,7 +602,7 @@ static int test_run(struct cli *cli)
 }
 
 static const struct cli_flag test_flags[] = {
-    [FLAG_FROM] = {"from", "OLD.so", "also test the upgrade from this version, and compare the answers"},
+    [FLAG_FROM] = {"from", "OLD.so", "also test the upgrade from this version, and compare the answers and the tables"},
     [FLAG_ROUNDS] = {"rounds", "N", "each round starts with an empty state; default: 20"},
     [FLAG_LENGTH] = {"length", "N", "the random lines of a round; default: 200"},
     [FLAG_SKIP] = {"skip", "NAME,...", "leave out: " SKIP_NAMES},

@@ -54,6 +54,7 @@ static struct {
     void *machine;                  /* the instance that the plugin's open() created */
     uint64_t position;              /* of the command that the state machine has taken; 0 = none */
     log_position check_position;    /* in a real log: where the next check of the invariant is due; 0 = none was made */
+    bool drops_nested_fields;       /* as in struct runner_env */
     struct buffer watched;          /* in a real log: the code and the reply that were sent last */
 } self;
 
@@ -388,6 +389,9 @@ static void child_main_do_load(uint8_t *memory)
     int rc = plugin_load(&file, self.page->path, NULL, &self.plugin, why, sizeof why);
     if (rc != 0) child_main_fail(CAUSE_FILE, rc, why);
 
+    if (self.page->setup.compares_versions || self.page->setup.only_describes)
+        self.drops_nested_fields = declarations_file_drops_fields(file.bytes, file.count);
+
     self.page->on_exception = (uintptr_t)child_main_on_exception;
     self.wrapped = *unwrapped;
     if (unwrapped->invariant != NULL) self.wrapped.apply = wrap_apply;
@@ -494,6 +498,7 @@ static void child_main_do_work(void)
                                        .disk_read_bytes = disk_reads_bytes,
                                        .exit = child_main_on_exit,
                                        .read_stack = child_main_on_exception,
+                                       .drops_nested_fields = self.drops_nested_fields,
                                        .readers = &child_reader_ops,
                                        .snapshot_forks = self.page->setup.forks_snapshots ? &self.forks.ops : NULL};
         int rc = runner_open(self.board, &self.wrapped, &env, &self.runner);
@@ -564,7 +569,9 @@ static void child_main_do_describe(void)
                                 .has_only_service =
                                     managed != NULL && managed->apply == NULL && managed->query == NULL};
     struct buffer rules = {0}, layouts = {0};
-    struct mailbox state = channel_at(self.board, &self.board->setup).state;
+    const struct channel channel = channel_at(self.board, &self.board->setup);
+    struct mailbox state = channel.state;
+    if (managed != NULL) declarations_describe(managed, self.drops_nested_fields, channel.declarations);
 
     strcpy(info.name, unwrapped->name);
     strcpy(info.version, unwrapped->version);

@@ -724,8 +724,13 @@ bool child_process_restore(struct child_process *child, const struct machine_und
 
     /* Take the log position from the snapshot, so that the next generated entry directly follows the restored state. */
     (void)runner_snapshot_peek((const uint8_t *)snapshot.data, snapshot.size, writer->info.name, &child->base, &none);
-    return child_process_open(child, setup) && child_process_put_state(child, snapshot.data, snapshot.size) &&
-           child_process_end_state(child);
+    if (!child_process_open(child, setup)) return false;
+
+    if (setup.converts && child->page->setup.compares_versions && writer->declarations != NULL) {
+        declarations_copy(child->channel.declarations, writer->declarations);
+        child->channel.board->has_predecessor = true;
+    }
+    return child_process_put_state(child, snapshot.data, snapshot.size) && child_process_end_state(child);
 }
 
 /* --- the state machine under test --- */
@@ -793,6 +798,13 @@ bool machine_under_test_describe(struct machine_under_test *machine, char *why, 
                           child_process_finish(&child, CHILD_DESCRIBE) &&
                           machine_under_test_parse(machine, child.answer, child.failure, sizeof child.failure);
     if (!is_known) snprintf(why, why_capacity, "%s", child.failure);
+
+    if (is_known && machine->info.is_managed) {
+        machine->declarations = malloc(sizeof *machine->declarations);
+        if (machine->declarations == NULL) kit_out_of_memory();
+        declarations_copy(machine->declarations, child.channel.declarations);
+    }
+
     child_process_stop(&child);
     return is_known;
 }
@@ -829,6 +841,7 @@ void machine_under_test_close(struct machine_under_test *machine)
 {
     json_process_module.close(machine->transcoder);
     free(machine->service);
+    free(machine->declarations);
     free(machine->file.bytes);
     buffer_close(&machine->rules);
     buffer_close(&machine->layouts);

@@ -56,13 +56,14 @@ struct machine_under_test {
     char path[PATH_MAX];
     struct version_file file; /* read once, so a concurrent build has no effect */
     struct machine_info info;
-    struct buffer rules;           /* of struct rule_info */
-    struct buffer layouts;         /* that are nested in the records and the messages */
-    uint64_t call_timeout_ns;      /* a call that takes longer counts as hanging */
-    bool shows_output;             /* the state machine's output and log lines go to standard error */
-    bool has_intended_faults;      /* the user has skipped the probe `faults` */
-    struct service_table *service; /* NULL = none; then the members below are zero */
-    struct transcoder *transcoder; /* NULL = see the failure */
+    struct buffer rules;               /* of struct rule_info */
+    struct buffer layouts;             /* that are nested in the records and the messages */
+    uint64_t call_timeout_ns;          /* a call that takes longer counts as hanging */
+    bool shows_output;                 /* the state machine's output and log lines go to standard error */
+    bool has_intended_faults;          /* the user has skipped the probe `faults` */
+    struct declarations *declarations; /* NULL unless the state machine is managed */
+    struct service_table *service;     /* NULL = none; then the members below are zero */
+    struct transcoder *transcoder;     /* NULL = see the failure */
     char transcoder_failure[TRANSCODE_WHY_BYTES];
 };
 
@@ -92,9 +93,10 @@ struct child_setup {
     bool has_wrong_clock;      /* the state machine's clock_gettime() is far ahead, and runs fast */
     bool shifts_positions;     /* see guard_open() */
     bool forks_snapshots;      /* snapshot_in_fork has its effect */
-    bool is_unwrapped;     /* for a real log: none of the above, no limit of memory, and commands keep their index */
-    bool only_describes;   /* no handler will run, so a debugger has nothing to see there */
-    bool checks_invariant; /* after each command and tick; may be changed in the page between calls */
+    bool is_unwrapped;      /* for a real log: none of the above, no limit of memory, and commands keep their index */
+    bool only_describes;    /* no handler will run, so a debugger has nothing to see there */
+    bool checks_invariant;  /* after each command and tick; may be changed in the page between calls */
+    bool compares_versions; /* restoring another version's snapshot also fills channel.findings */
     const char *state_directory; /* of SSTables, which the child may read; NULL = none. The page has a copy */
 };
 

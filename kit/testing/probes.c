@@ -856,16 +856,33 @@ static bool probe_upgrade(struct rerun *r)
     return passes;
 }
 
+/* Run all of the recording, which is not empty, in the old version, and upgrade then. */
+static bool rerun_upgrade_at_end(struct rerun *r)
+{
+    const size_t at = r->count - 1;
+    bool passes = rerun_start(r, 0, r->recorded);
+    for (size_t i = 0; passes && i < r->count; i++) passes = rerun_send(r, i, i + 1);
+
+    return passes && rerun_check(r, at, child_process_freeze(&r->child)) && rerun_restore_snapshot(r, at, true);
+}
+
+/* Fail where the dry run of a cluster with the same rows would need a confirmation. */
+static bool probe_stored_rows(struct rerun *r)
+{
+    if (r->count == 0 || r->machine->declarations->table_count + r->recorded->declarations->table_count == 0)
+        return true;
+    if (!rerun_upgrade_at_end(r)) return false;
+
+    struct finding risk;
+    return !findings_get(r->child.channel.findings, FINDING_RISK, 0, &risk) || rerun_report(r, r->count - 1, risk.text);
+}
+
 /* Check that convert() is deterministic, by converting the old version's final state in two processes. */
 static bool probe_convert_twice(struct rerun *r)
 {
     if (r->count == 0) return true;
     size_t at = r->count - 1;
-
-    bool passes = rerun_start(r, 0, r->recorded);
-    for (size_t i = 0; passes && i < r->count; i++) passes = rerun_send(r, i, i + 1);
-    if (!passes || !rerun_check(r, at, child_process_freeze(&r->child)) || !rerun_restore_snapshot(r, at, true))
-        return false;
+    if (!rerun_upgrade_at_end(r)) return false;
 
     const struct child_state first = r->child.state;
     if (first.report.mistake == MISTAKE_POINTER) return rerun_report(r, at, first.report.text);
@@ -996,6 +1013,11 @@ const struct probe probes[] = {
      "Every replica runs convert(), and must get the same map. Change the map only with lockstep_put() and\n"
      "lockstep_delete(), use no clock or random numbers, and clear structs with memset().",
      NEEDS_OLD | NEEDS_MANAGED, .passes = probe_convert_twice},
+    {"answers", "stored rows keep their meaning",
+     "In a cluster, this upgrade needs a confirmation. Undo the change, add a field with a new name and number "
+     "instead,\n"
+     "or rewrite the rows in convert(). If the change is intended, add --skip answers.",
+     NEEDS_OLD | NEEDS_MANAGED, .passes = probe_stored_rows, .setup.compares_versions = true},
     {"answers", "in the new version instead of the old version",
      "The versions behave differently. If that is intended, add --skip answers.", NEEDS_OLD, .passes = probe_repeat},
     {"answers", "before and after an upgrade",
@@ -1008,7 +1030,8 @@ const struct probe probes[] = {
      NEEDS_OLD | NEEDS_MANAGED, .passes = probe_snapshots, .snapshots = 1, .changes_process = true},
     {0},
 };
-static_assert(sizeof probes / sizeof probes[0] <= 32, "a set of probes is a uint32_t");
+static_assert(sizeof probes / sizeof probes[0] - 1 <= 32,
+              "a set of probes is a uint32_t; the last row only ends the list");
 
 const struct probe *probe_to_report(const struct probe *finder, const struct violation *violation)
 {

@@ -85,7 +85,7 @@ unsafe extern "C" fn keys<Row: Message>(result: *mut ffi::lockstep_index_keys, d
     let add = |key: Key| ((*result).add)(result, lend(key.as_ref()));
 
     let compute = || {
-        let row = decoded.downcast_ref().expect("two tables have the same name");
+        let row = decoded.downcast_ref().expect("another table has this name");
         match index.function {
             IndexFunction::One(key) => add(key(row)),
             IndexFunction::Optional(key) => key(row).into_iter().for_each(add),

@@ -43,6 +43,10 @@ pub(crate) fn keep<M: Message>(stored: Option<&[u8]>, new: Vec<u8>) -> Result<Ve
 
 /// Like [`keep`], but a changed field loses the unknown fields within it. This is what `Table::put` does.
 pub(crate) fn keep_shallow<M: Message>(stored: Option<&[u8]>, new: Vec<u8>) -> Vec<u8> {
+    // The dry run of an upgrade looks for these bytes in the plugin, to learn that it may erase nested fields.
+    let mark: &[u8] = b"lockstep:shallow-update";
+    unsafe { std::ptr::read_volatile(&mark) };
+
     let merged = try_merge(reencode::<M>, merge_shallow, stored, &new);
     merged.and_then(Result::ok).unwrap_or(new)
 }

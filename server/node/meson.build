@@ -31,6 +31,7 @@ lib_node = static_library(
   'apply/dispute.c',
   'apply/divergence.c',
   'apply/dry_run.c',
+  'apply/dry_run_plan.c',
   'apply/evidence.c',
   'apply/flushes.c',
   'apply/install.c',

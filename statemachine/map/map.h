@@ -35,6 +35,11 @@ void map_close(struct map *map);
 /* The value for host->map. */
 struct lockstep_map *map_interface(struct map *map);
 
+/* From now on, add XXH3 of each key that is put into the author's keyspace to this set. NULL ends that. Other puts pay
+ * nothing for this. */
+struct hash_set;
+void map_record_puts(struct map *map, struct hash_set *keys);
+
 struct lsm_totals map_all_totals(const struct map *map);
 
 /* About how much memory the records take that are neither in an SSTable nor being flushed. */

@@ -23,6 +23,8 @@ struct map {
     struct layers_change *changes;
     size_t change_count, change_capacity;
 
+    struct hash_set *put_keys; /* see map_record_puts() */
+
     bool has_failed; /* `layers` may no longer be searched */
     bool has_tables;
     unsigned read_count; /* of operations that may have read an SSTable */

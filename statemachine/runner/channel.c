@@ -40,7 +40,8 @@ static_assert(EVENT_RECORD_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= EVENTS_BYT
 size_t channel_bytes(const struct runner_setup *setup)
 {
     return BOARD_BYTES + INBOX_BYTES + setup->queries_bytes + setup->replies_bytes + EVENTS_BYTES + STATE_BYTES +
-           LINES_BYTES + CALLS_BYTES + sizeof(struct row_counts) + SERVICE_TABLE_BYTES_MAX;
+           LINES_BYTES + CALLS_BYTES + sizeof(struct row_counts) + sizeof(struct findings) +
+           sizeof(struct declarations) + SERVICE_TABLE_BYTES_MAX;
 }
 
 void channel_prepare(void *memory, const struct runner_setup *setup)
@@ -80,7 +81,9 @@ struct channel channel_at(void *memory, const struct runner_setup *setup)
     channel.lines = channel_mailbox(&channel.board->lines, &next, LINES_BYTES);
     channel.calls = channel_mailbox(&channel.board->calls, &next, CALLS_BYTES);
     channel.row_counts = (void *)next;
-    channel.service = next + sizeof *channel.row_counts;
+    channel.findings = (void *)(channel.row_counts + 1);
+    channel.declarations = (void *)(channel.findings + 1);
+    channel.service = (void *)(channel.declarations + 1);
 
     channel.inbox.warm_bytes = channel.answers.warm_bytes = channel.events.warm_bytes = WARM_BYTES;
     channel.queries.warm_bytes = WARM_BYTES;

@@ -19,6 +19,8 @@
 #include "base/park.h"
 #include "base/reply.h"
 #include "proto/log/entry.h"
+#include "statemachine/comparison/declarations.h"
+#include "statemachine/comparison/findings.h"
 #include "statemachine/map/map.h"
 #include "statemachine/runtime.h"
 #include "statemachine/runner/key_alerts.h"
@@ -92,6 +94,7 @@ struct runner_setup {
     bool is_dry_run;        /* every run wakes the node */
     bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
     bool tries_upgrade;     /* this restore is part of the dry run of an upgrade */
+    bool is_rollback;       /* or of a rollback */
     bool checks_work;       /* that dry run also checks pending work and all rows (BG5) */
     bool is_examined;       /* restore() may warn the operator, and the node may want row counts */
     bool is_unconfined;     /* X12: the process keeps the permissions of the node */
@@ -136,6 +139,8 @@ enum runner_flag {
     RUNNER_FORKS = 1 << 17,         /* snapshots are normally written in a fork */
     RUNNER_FORK_FAILED = 1 << 18,   /* the last such fork has failed; `fork_failure` is set */
     RUNNER_FORK_KILLED = 1 << 19,   /* with RUNNER_FORK_FAILED: by a signal from outside */
+    RUNNER_DECLARED = 1 << 20,      /* channel.declarations has those of this version */
+    RUNNER_COMPARED = 1 << 21,      /* channel.findings is complete */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
@@ -172,9 +177,11 @@ struct channel_board {
     /* The runner applies and answers nothing, because it writes the snapshot of this entry. The runner sets the
      * word, and the node resets it to 0. */
     _Atomic raft_index paused_index;
-    _Atomic raft_index copied_index;   /* the mapped entries up to this index are in the inbox now */
-    _Atomic uint32_t watched;          /* wake the node for new events */
-    _Atomic uint32_t counts_wanted;    /* in a dry run: fill channel.row_counts */
+    _Atomic raft_index copied_index;      /* the mapped entries up to this index are in the inbox now */
+    _Atomic uint32_t watched;             /* wake the node for new events */
+    _Atomic uint32_t counts_wanted;       /* in a dry run: fill channel.row_counts */
+    _Atomic uint32_t declarations_wanted; /* in a dry run: fill channel.declarations */
+    _Atomic uint32_t has_predecessor;  /* channel.declarations has those of the active version; fill channel.findings */
     _Atomic uint32_t application_step; /* enum application_step; the runner writes it, too */
     _Atomic uint64_t stall_bytes;      /* begin no entry while the memtable has this size; 0 = no limit */
     /* An offer of SSTables. While manifest_offered equals manifest_taken, the node may fill the next three members,
@@ -344,6 +351,8 @@ struct channel {
     _Atomic bool has_unknown_entry; /* the node has put such an entry into the inbox; only then may a runner park */
     uint8_t *service;               /* SERVICE_TABLE_BYTES_MAX bytes, from service_table_encode() */
     struct row_counts *row_counts;  /* valid with RUNNER_COUNTED */
+    struct findings *findings;      /* valid with RUNNER_COMPARED */
+    struct declarations *declarations;
 };
 
 /* The size of a channel's memory. Most of it is touched only under load. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dry_run_checks.c - examines the restored state in the leader's dry run: counts its rows, and lets the runtime check
- * them (BG5). The work is done in steps, one for each runner_work(), and the results are published on the board.
+/* dry_run_checks.c - examines the restored state in the leader's dry run: counts its rows, lets the runtime check them
+ * (BG5), and compares the versions. The work is done in steps, one for each runner_work(), and the results are published on the board.
  *
  * Thread: the state machine thread. Owns: runner->check. */
 #include <stdio.h>
@@ -49,6 +49,9 @@ static bool runner_check_rows(struct runner *runner)
 
 bool runner_examine_state(struct runner *runner)
 {
+    runner_publish_declarations(runner);
+    if (runner->stopped) return false;
+
     if (runner->board->counts_wanted && (runner->board->flags & RUNNER_COUNTED) == 0) {
         /* Unlike a query, this call may wait for a cold disk. */
         runner_enter(runner, CALL_RESTORE);
@@ -59,5 +62,7 @@ bool runner_examine_state(struct runner *runner)
         return true;
     }
 
-    return runner->setup.checks_work && runner_check_rows(runner);
+    const bool checks_more = runner->setup.checks_work && runner_check_rows(runner);
+    const bool compares_more = !runner->stopped && runner_compare_versions(runner);
+    return checks_more || compares_more;
 }

@@ -24,6 +24,7 @@
 #include "base/assert.h"
 #include "base/slice.h"
 #include "lockstep/errors.h"
+#include "statemachine/comparison/comparison.h"
 #include "statemachine/runner/query_queue.h"
 #include "statemachine/runner/runner.h"
 #include "statemachine/runner/snapshot_fork.h"
@@ -125,6 +126,15 @@ struct runner_tables {
 
     /* The last check of env.disk_read_bytes(), the call that made it, and where that call's credit ends. */
     uint64_t checked_ns, read_bytes, call, read_bytes_max;
+};
+
+/* The progress of runner_compare_versions(). */
+struct runner_comparing {
+    struct hash_set converted;
+    struct declarations *own;
+    struct compared_versions versions;
+    struct comparison *comparison; /* NULL = it has not begun */
+    uint64_t quota_bytes;
 };
 
 /* The progress of runner_count_rows(). */
@@ -252,11 +262,12 @@ struct runner {
         uint64_t sessions_bytes; /* upper bound on the memory needed to copy the sessions */
     } frozen_info;
 
-    struct runtime_check check;      /* for setup.checks_work; only for the state machine thread */
-    struct runner_counting counting; /* for board->counts_wanted; likewise */
-    struct query_queue backlog;      /* likewise: the queries that take turns on that thread */
-    uint64_t queries_busy_ns;        /* likewise: the time that queries have taken since none could run */
-    struct runner_readers readers;   /* only for the state machine thread */
+    struct runtime_check check;        /* for setup.checks_work; only for the state machine thread */
+    struct runner_counting counting;   /* for board->counts_wanted; likewise */
+    struct runner_comparing comparing; /* for board->has_predecessor; likewise */
+    struct query_queue backlog;        /* likewise: the queries that take turns on that thread */
+    uint64_t queries_busy_ns;          /* likewise: the time that queries have taken since none could run */
+    struct runner_readers readers;     /* only for the state machine thread */
 };
 
 /* The runner whose query the calling thread is running; NULL = none. A plugin may share code between its queries and
@@ -480,6 +491,14 @@ static inline void profile_counter_add(_Atomic uint64_t *counter, uint64_t amoun
 /* Do the next part of what the leader's dry run wants to know, and return whether more remains. The counts come first,
  * because the operator may have to confirm them. */
 bool runner_examine_state(struct runner *runner);
+
+/* dry_run_comparison.c; for the state machine thread */
+/* Fill channel.declarations, if the node has asked for them. */
+void runner_publish_declarations(struct runner *runner);
+
+/* Do a step of the comparison, if there is one, and return whether any may remain. */
+bool runner_compare_versions(struct runner *runner);
+void runner_comparison_close(struct runner *runner);
 
 /* row_counts.c; for the state machine thread */
 /* Count further rows into channel.row_counts. Returns whether any remain. */

@@ -15,6 +15,18 @@
 #include "proto/api/pb.h"
 #include "statemachine/runner/internal.h"
 
+/* Search from *next on, and around. Returns NULL if there is no table of that name. */
+static const struct table_count *row_counts_find_table(const struct row_counts *counts, const char *name,
+                                                       uint64_t *next)
+{
+    const uint64_t count = MIN(counts->table_count, (uint64_t)ROW_COUNTS_TABLES_MAX);
+    for (uint64_t tried = 0; tried < count; tried++) {
+        const struct table_count *table = &counts->tables[(*next)++ % count];
+        if (strncmp(table->name, name, sizeof table->name) == 0) return table;
+    }
+    return NULL;
+}
+
 /* --- counting --- */
 
 /* Receives the response of a method. */
@@ -97,6 +109,25 @@ static void counting_take_page(struct runner *runner, struct slice response)
     counting->after_bytes = last.size;
 }
 
+/* A table that the new version no longer declares has not lost its rows, unless convert() has deleted them. The
+ * comparison of the versions reports it. */
+static void counting_add_abandoned_tables(struct runner *runner)
+{
+    struct row_counts *counts = runner->channel.row_counts;
+    const struct declarations *old = runner->channel.declarations;
+    struct lockstep_map *map = map_interface(runner->map);
+
+    for (size_t i = 0; i < old->table_count && counts->table_count < ROW_COUNTS_TABLES_MAX; i++) {
+        if (row_counts_find_table(counts, old->tables[i].name, &(uint64_t){0}) != NULL) continue;
+
+        struct table_count *table = &counts->tables[counts->table_count];
+        snprintf(table->name, sizeof table->name, "%s", old->tables[i].name);
+        table->rows = declared_table_count_rows(&old->tables[i], map);
+        if (table->rows > 0) counts->table_count++;
+    }
+    (void)map->commit(map);
+}
+
 static void counting_begin(struct runner *runner)
 {
     struct row_counts *counts = runner->channel.row_counts;
@@ -108,8 +139,9 @@ static void counting_begin(struct runner *runner)
         return;
     }
 
-    counts->keys = map_all_totals(runner->map).spaces[0].count; /* the author's pairs */
+    counts->keys = map_all_totals(runner->map).spaces[MAP_AUTHOR_KEYSPACE].count;
     counting_ask(runner, KIND_LIST_TABLES, slice_of(""), counting_take_tables);
+    if (runner->board->has_predecessor) counting_add_abandoned_tables(runner);
 }
 
 static void counting_read_page(struct runner *runner, const struct table_count *table)
@@ -143,18 +175,6 @@ bool runner_count_rows(struct runner *runner)
 }
 
 /* --- comparing --- */
-
-/* Search from *next on, and around. Returns NULL if there is no table of that name. */
-static const struct table_count *row_counts_find_table(const struct row_counts *counts, const char *name,
-                                                       uint64_t *next)
-{
-    const uint64_t count = MIN(counts->table_count, (uint64_t)ROW_COUNTS_TABLES_MAX);
-    for (uint64_t tried = 0; tried < count; tried++) {
-        const struct table_count *table = &counts->tables[(*next)++ % count];
-        if (strncmp(table->name, name, sizeof table->name) == 0) return table;
-    }
-    return NULL;
-}
 
 void row_counts_find_losses(const struct row_counts *before, const struct row_counts *after, char *ret, size_t capacity)
 {

@@ -1005,6 +1005,7 @@ void runner_close(struct runner *runner)
 
     runner_snapshot_close(runner);
     if (runner->opened) runner->table.close(runner->machine);
+    runner_comparison_close(runner);
     map_close(runner->map);
     runner_calls_close(runner);
     runner_readers_close(runner);

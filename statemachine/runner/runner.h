@@ -105,6 +105,8 @@ struct runner_env {
      * continues with wrong results from the map, and its output is dropped. */
     void (*exit)(void *context);
 
+    bool drops_nested_fields; /* from declarations_file_drops_fields(); matters only in a dry run */
+
     bool rests; /* the host heeds runner_rest_ns(), so background work may pause. Needs now_ns */
 
     const struct reader_ops *readers;        /* NULL = no query is interrupted */

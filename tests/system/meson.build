@@ -169,6 +169,9 @@ system_tests = {
   'truncation': ['truncation'],
   'tutorial': ['tutorial', 'Tutorial'],
   'tutorial_rust': ['tutorial', 'TutorialInRust'],
+  'upgrade_plans': ['upgrade_plans', 'Rows', 'Indexes'],
+  'upgrade_plans_changes': ['upgrade_plans', 'Changes'],
+  'upgrade_plans_large': ['upgrade_plans', 'LargeTable'],
   'verifier': ['verifier'],
   'watch': ['watch', 'LargeAndSkipped'],
   'watch_clients': ['watch', 'Clients', 'Commands', 'OtherHost'],
@@ -204,6 +207,7 @@ extended_tests = [
   'tables_large',
   'toolchain',
   'tutorial_rust',
+  'upgrade_plans_large',
 ]
 # CI runs these with ASan, at the same length, so it does not repeat them without.
 extended_tests += ['grpc', 'hostile', 'status_output', 'tail_hostile', 'tls_library']

@@ -21,6 +21,7 @@ from harness.case import main, say
 from harness.cluster import until
 from test_languages import CRATE, LanguageCase
 from test_machine import MachineCase, build
+from test_upgrade_plans import SHALLOW_UPDATE_MARK
 
 SOURCES = settings.SOURCE / "tests/system/tables"
 NO_INDEX, CUSTOMER, CHANGED, UNIQUE = range(4)
@@ -59,7 +60,7 @@ class Upgrades(OrdersCase):
     def test_an_old_duplicate_is_reported_while_its_index_is_in_service(self):
         self.start(NO_INDEX)
         self.lockstep("propose", "put 999999 5 7")
-        shown = self.lockstep("machine", "upgrade", self.version(UNIQUE), code=6)
+        shown = self.lockstep("machine", "upgrade", self.version(UNIQUE), "--force", code=6)
         self.assertIn("order_invoice has stopped", shown)
         self.assertNotIn("no way back", shown)
         self.assertTrue(self.nodes["n1"].overview().application.backfills[0].stopped)
@@ -182,6 +183,12 @@ class OtherLanguages(LanguageCase):
         self.shell(f"{rustc} --crate-type rlib --crate-name lockstep_state {CRATE}/lib.rs")
         self.shell(f"{rustc} --crate-type cdylib --extern lockstep_state -L . -C strip=symbols {SOURCES}/cases.rs")
         table_cases.check(self, self.folder / "libcases.so", "rust")
+
+        # The dry run must learn from the file whether it calls the deprecated put(), even after optimisation.
+        (self.folder / "shallow.rs").write_text((SOURCES / "cases.rs").read_text().replace("S.replace(", "S.put("))
+        self.shell(f"{rustc} --crate-type cdylib --extern lockstep_state -L . -O -A deprecated shallow.rs")
+        self.assertIn(SHALLOW_UPDATE_MARK, (self.folder / "libshallow.so").read_bytes())
+        self.assertNotIn(SHALLOW_UPDATE_MARK, (self.folder / "libcases.so").read_bytes())
 
 
 class LargeTable(OrdersCase):

@@ -248,8 +248,9 @@ long_tools() {
     check "services of Dapr, Google and gRPC (npm's registry)" system_python tests/system/test_published.py
 
     has_micromamba "$guide" || return 0
-    check "grpcurl: from conda-forge" system_python -m harness.conda || return
+    check "grpcurl and buf: from conda-forge" system_python -m harness.conda || return
     check "$guide" system_python tests/system/test_guide.py ServiceWithGrpcurl
+    check "changes to a .proto file, against buf's rules" system_python tests/system/test_upgrade_plans.py AgainstBuf
 }
 
 # ---- the suite core: a copy of the tree, without some or all extensions ----

@@ -85,6 +85,7 @@ struct child {
     uint64_t writer_stuck_ns;     /* for how long snapshot_write() has written nothing */
     uint64_t paused_ns;           /* for how long the runner has been paused for a snapshot, and has written nothing */
     bool has_shown_service;       /* machine.c has read this machine's table */
+    bool has_predecessor;         /* dry_run_plan.c has given this candidate the active version's declarations */
     bool writes_history;          /* events.c has begun to take this machine's records */
 
     /* The child has ended if fault.cause is not 0. Answers that the runner has published can still be read. */

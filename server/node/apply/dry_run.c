@@ -22,6 +22,7 @@
 
 #include "base/text.h"
 #include "server/node/apply/children.h"
+#include "server/node/apply/dry_run_plan.h"
 #include "server/node/apply/machine.h"
 #include "server/node/apply/reports.h"
 #include "server/node/apply/snapshots.h"
@@ -29,8 +30,14 @@
 
 enum { DRY_RUN_STARTS_MAX = 3 };
 
-/* The candidate checks its rows during all of these. */
-enum dry_run_phase { DRY_RUN_COMPARES, DRY_RUN_READS_OWN_SNAPSHOT, DRY_RUN_GOES_BACK, DRY_RUN_AWAITS_ROWS };
+/* The candidate checks its rows, and compares the versions' declarations, during all of these. */
+enum dry_run_phase {
+    DRY_RUN_COMPARES,
+    DRY_RUN_READS_OWN_SNAPSHOT,
+    DRY_RUN_GOES_BACK,
+    DRY_RUN_AWAITS_FINDINGS,
+    DRY_RUN_AWAITS_ROWS
+};
 
 struct node_dry_run {
     struct dry_run_report report;
@@ -332,44 +339,6 @@ static void dry_run_start(struct apply *apply)
     }
 }
 
-/* Adds a line to one of the texts in struct dry_run_details. */
-#define DRY_RUN_NOTE(text, ...) text_append(text, sizeof text, "\nwarning: " __VA_ARGS__)
-
-struct dry_run_quote {
-    char text[384];
-};
-
-/* Copies a text from a child's memory, where it may lack its final zero (X1). */
-static struct dry_run_quote dry_run_quote(const char *text, size_t capacity)
-{
-    struct dry_run_quote quote;
-    text_printable(quote.text, sizeof quote.text, text, strnlen(text, capacity));
-    return quote;
-}
-
-/* Asks the child for its row counts, and returns whether they are complete. */
-static bool dry_run_has_counts(struct child *child)
-{
-    struct channel_board *board = child->channel.board;
-    if (!atomic_exchange(&board->counts_wanted, true)) child->process->wake(child->process, RUNNER_MACHINE);
-    return (board->flags & RUNNER_COUNTED) != 0;
-}
-
-static void dry_run_note_losses(struct dry_run_details *details, const struct row_counts *before,
-                                const struct row_counts *after)
-{
-    const struct row_counts *failed = before->failure[0] != 0 ? before : after;
-    if (failed->failure[0] != 0) {
-        DRY_RUN_NOTE(details->omissions, "the rows were not compared, because the %s version cannot count them: %s",
-                     failed == before ? "active" : "new", dry_run_quote(failed->failure, sizeof failed->failure).text);
-        return;
-    }
-
-    char losses[1024];
-    row_counts_find_losses(before, after, losses, sizeof losses);
-    if (losses[0] != 0) DRY_RUN_NOTE(details->risks, "this upgrade deletes data: %s", losses);
-}
-
 /* The version whose state the candidate would take over. The dry run itself may start from an older snapshot. */
 static const struct machine_version *dry_run_predecessor(const struct apply *apply)
 {
@@ -411,25 +380,19 @@ static bool dry_run_has_compared(struct apply *apply)
         t->changes_state = before.low != after.low || before.high != after.high || !t->original->status.has_state_hash;
     }
 
-    if (is_comparable && t->changes_state) {
-        const bool has_before = dry_run_has_counts(t->original), has_after = dry_run_has_counts(t->candidate);
-        details->is_counting = !has_before || !has_after;
-        if (details->is_counting) return false;
+    if (is_comparable && !dry_run_plan_hand_over(t->original, t->candidate)) return false;
 
-        dry_run_note_losses(details, t->original->channel.row_counts, t->candidate->channel.row_counts);
+    if (is_comparable && t->changes_state) {
+        details->is_counting = !dry_run_plan_add_losses(details, t->original, t->candidate);
+        if (details->is_counting) return false;
     } else if (t->original_why[0] != 0) {
         details->is_counting = false;
-        DRY_RUN_NOTE(details->omissions, "the rows were not compared, because the active version has failed: %s",
+        DRY_RUN_NOTE(details->notes, "the rows were not compared, because the active version has failed: %s",
                      t->original_why);
     }
 
     dry_run_note_misreading(apply);
-
-    const struct channel_board *board = t->candidate->channel.board;
-    const struct dry_run_quote risk = dry_run_quote(board->restore_risk, sizeof board->restore_risk);
-    const struct dry_run_quote warning = dry_run_quote(board->restore_warning, sizeof board->restore_warning);
-    if (risk.text[0] != 0) DRY_RUN_NOTE(details->risks, "%s", risk.text);
-    if (warning.text[0] != 0) DRY_RUN_NOTE(details->drawbacks, "%s", warning.text);
+    dry_run_plan_add_warnings(details, t->candidate);
 
     node_child_close(apply, &t->original);
     return true;
@@ -460,7 +423,7 @@ static bool dry_run_has_tried_way_back(struct apply *apply)
 
     /* Commands are waiting for the fix, and nobody wants the failing version back. */
     if (node_machine_fails(apply)) {
-        DRY_RUN_NOTE(t->details.omissions, "the way back was not tried, because the active version is failing");
+        DRY_RUN_NOTE(t->details.notes, "the way back was not tried, because the active version is failing");
         return true;
     }
 
@@ -480,7 +443,7 @@ static bool dry_run_has_tried_way_back(struct apply *apply)
             DRY_RUN_NOTE(t->details.drawbacks, "there is no way back, because a rollback to version %s would fail: %s",
                          active->text, t->way_back->why);
         else
-            DRY_RUN_NOTE(t->details.omissions, "the way back could not be tried: %s", t->way_back->why);
+            DRY_RUN_NOTE(t->details.notes, "the way back could not be tried: %s", t->way_back->why);
         return true;
     }
     if (!child_runs(t->way_back) || dry_run_checks_rows(t->way_back)) return false;
@@ -501,7 +464,8 @@ static bool dry_run_has_checked_rows(struct apply *apply)
     const struct channel_board *board = candidate->channel.board;
     struct dry_run_details *details = &apply->dry_run->details;
     const bool is_done = !dry_run_checks_rows(candidate);
-    const bool reads_rows = !is_done || details->is_counting || dry_run_checks_rows(apply->dry_run->way_back);
+    const bool reads_rows =
+        !is_done || details->is_counting || details->is_comparing || dry_run_checks_rows(apply->dry_run->way_back);
 
     details->switch_pause_ns = candidate->spool_ns + board->restore_ns;
     details->pause_ns = apply->dry_run->paused_ns + details->switch_pause_ns;
@@ -527,6 +491,7 @@ static bool dry_run_tolerates_unreadable_rows(struct apply *apply)
 
     if (control->progress == CONTROL_NOT_NEEDED) {
         control->progress = CONTROL_NEEDED;
+        t->details.is_examined = false; /* the operator need not confirm a plan that may yet be rejected */
         t->starts = 0;
         dry_run_close_children(apply);
         return false;
@@ -579,11 +544,16 @@ static void dry_run_advance(struct apply *apply)
 
     if (t->phase == DRY_RUN_GOES_BACK && dry_run_has_tried_way_back(apply)) {
         node_child_close(apply, &t->way_back);
+        t->phase = DRY_RUN_AWAITS_FINDINGS;
+    }
+
+    if (t->phase == DRY_RUN_AWAITS_FINDINGS && dry_run_plan_add_findings(&t->details, t->candidate)) {
         t->phase = DRY_RUN_AWAITS_ROWS;
         t->details.is_examined = true;
     }
 
     t->details.is_going_back = t->phase == DRY_RUN_GOES_BACK;
+    t->details.is_comparing = t->phase == DRY_RUN_AWAITS_FINDINGS;
     if (!dry_run_has_checked_rows(apply) || t->phase != DRY_RUN_AWAITS_ROWS) return;
     if (dry_run_tolerates_unreadable_rows(apply)) dry_run_pass(apply);
 }

@@ -15,6 +15,10 @@ raft_index node_machine_change_index(const struct apply *apply);
 /* Whether the log holds a machine-change entry that is not committed yet. */
 bool node_machine_change_is_pending(const struct apply *apply);
 
+/* Whether a switch to this version would go back to the one before. Returning to a version that was itself rolled back
+ * is an upgrade, if this node has seen that rollback. The result affects only what a dry run asks. */
+bool node_version_is_rollback(const struct apply *apply, const struct version_id *id);
+
 /* Whether an upgrade has named the active version from this place on, and no snapshot contains that machine change
  * yet. */
 bool node_upgrade_begins_at(const struct apply *apply, struct log_point point);
@@ -86,7 +90,7 @@ struct dry_run_report {
 /* What the leader's dry run does beyond that of the other members, which have the same state. */
 struct dry_run_scope {
     bool checks_work; /* check pending work and all rows (BG5) */
-    bool examines;    /* compare the row counts, and try the way back */
+    bool examines;    /* compare the row counts and the declarations, and try the way back */
 };
 
 /* The findings that the leader does not report to the other members. */
@@ -100,11 +104,11 @@ struct dry_run_details {
     char why[NODE_WHY_BYTES_MAX + 128]; /* the reason of a failure, which a report may truncate */
 
     /* For the operator. Each text has any number of lines, and each line begins with a line break. */
-    bool is_counting, is_going_back;
+    bool is_counting, is_going_back, is_comparing;
     bool is_examined;     /* the texts are complete, and pause_ns is known */
-    char risks[2048];     /* how the upgrade endangers data */
-    char drawbacks[1024]; /* what else the operator should know beforehand */
-    char omissions[512];  /* what could not be examined */
+    char risks[4096];     /* how the upgrade endangers data, or the service */
+    char drawbacks[4096]; /* what else the operator should know beforehand */
+    char notes[4096];     /* what needs no decision, and what could not be examined */
 };
 
 const struct dry_run_details *node_dry_run_details(const struct apply *apply);

@@ -37,7 +37,7 @@ struct node_upgrade {
     uint64_t tick_wanted_ns;        /* since when this step has waited for a recent time; 0 = it has not */
     bool has_used_configured;       /* the configured file has been the active version since this node started */
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the dry run, as the beginning of a sentence */
-    char warning[4096]; /* further lines, about the findings and the first member with a warning; valid with `tried` */
+    char warning[5120]; /* further lines, about the findings and the first member with a warning; valid with `tried` */
     uint64_t pause_ns, switch_pause_ns; /* as in struct dry_run_details */
 };
 
@@ -160,12 +160,19 @@ static bool upgrade_is_logged(const struct requests *requests, const struct vers
     return version_same(&newest->active.id, id) && !upgrade_is_blocked(requests);
 }
 
+/* A rollback may be urgent, so it stops only if data would be misread or lost. */
+static bool upgrade_is_rollback(const struct requests *requests)
+{
+    return node_version_is_rollback(&requests->apply, &requests->upgrade->request.id);
+}
+
 /* Ends the upgrade if its dry run alone would pause commands for too long, and returns whether it has. */
 static bool upgrade_stop_before_dry_run(struct requests *requests)
 {
     struct node_upgrade *u = requests->upgrade;
     const uint64_t pause_ms = node_dry_run_expected_pause_ns(&requests->apply) / NODE_MS;
-    if (u->request.pause_ms_max == 0 || pause_ms <= u->request.pause_ms_max) return false;
+    if (u->request.pause_ms_max == 0 || pause_ms <= u->request.pause_ms_max || upgrade_is_rollback(requests))
+        return false;
 
     u->result.pause_ms = 2 * pause_ms;
     u->result.needs_confirmation = true;
@@ -215,7 +222,8 @@ static bool upgrade_stop_for_confirmation(struct requests *requests)
     char plan[sizeof u->warning] = "";
 
     /* While the state machine is halted, commands wait anyway. */
-    const bool is_limited = u->request.pause_ms_max != 0 && requests->machine->halt.at.index == 0;
+    const bool is_rollback = upgrade_is_rollback(requests);
+    const bool is_limited = u->request.pause_ms_max != 0 && !is_rollback && requests->machine->halt.at.index == 0;
     if (is_limited && u->pause_ns / NODE_MS > u->request.pause_ms_max) {
         u->result.pause_ms = u->pause_ns / NODE_MS;
         text_append(
@@ -225,13 +233,14 @@ static bool upgrade_stop_for_confirmation(struct requests *requests)
     }
 
     u->result.has_risks = u->request.stops_for_risks && details->risks[0] != 0;
-    u->result.has_drawbacks = u->request.stops_for_drawbacks && details->drawbacks[0] != 0;
+    u->result.has_drawbacks =
+        u->request.stops_for_drawbacks && details->drawbacks[0] != 0 && (!is_rollback || u->result.has_risks);
     text_append(plan, sizeof plan, "%s%s", u->result.has_risks ? details->risks : "",
                 u->result.has_drawbacks ? details->drawbacks : "");
     if (plan[0] == 0) return false;
 
     u->result.needs_confirmation = true;
-    upgrade_end(requests, LOCKSTEP_EINVAL, "%s%s", plan + strlen("\n"), details->omissions);
+    upgrade_end(requests, LOCKSTEP_EINVAL, "%s%s", plan + strlen("\n"), details->notes);
     return true;
 }
 
@@ -251,6 +260,9 @@ static void upgrade_follow_dry_run(struct requests *requests)
     } else if (details->is_going_back) {
         snprintf(u->result.text, sizeof u->result.text, "dry run on %s: trying the way back to the active version",
                  requests->identity.name);
+    } else if (details->is_comparing && details->checked_rows == details->check_total) {
+        snprintf(u->result.text, sizeof u->result.text,
+                 "dry run on %s: looking for rows that the new version would misread", requests->identity.name);
     } else if (details->check_total > 0) {
         snprintf(u->result.text, sizeof u->result.text, "dry run on %s: checked %s of %s rows", requests->identity.name,
                  text_write_count(details->checked_rows).text, text_write_count(details->check_total).text);
@@ -309,7 +321,7 @@ static bool upgrade_collect(struct requests *requests)
     }
 
     const struct dry_run_details *details = node_dry_run_details(&requests->apply);
-    text_append(u->warning, sizeof u->warning, "%s%s%s", details->risks, details->drawbacks, details->omissions);
+    text_append(u->warning, sizeof u->warning, "%s%s%s", details->risks, details->drawbacks, details->notes);
     if (!u->scope.examines)
         text_append(u->warning, sizeof u->warning,
                     "\nwarning: this forced upgrade has neither compared the rows nor tried the way back");

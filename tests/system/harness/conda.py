@@ -8,6 +8,7 @@ PACKAGES = [
     "kubernetes-client=1.34",
     "kubernetes-node=1.34",
     "kubernetes-helm=4",
+    "buf=1",
     "etcd",
     "coredns",
     "grpcurl=1",

@@ -4,6 +4,7 @@ dep_items_rig = declare_dependency(
   dependencies: [dep_direct, dep_unit],
 )
 foreach name, dependencies : {
+  'comparison': [dep_shapes, dep_unit],
   'confinement': dep_unit,
   'keys': dep_unit,
   'mailbox': dep_unit_threads,

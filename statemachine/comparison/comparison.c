@@ -1,0 +1,236 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* comparison.c - pairs the tables of two versions, passes over the rows of those with suspects, and words the result.
+ * Thread: the state machine thread. */
+#include "statemachine/comparison/comparison.h"
+
+#include <stdlib.h>
+#include <xxhash.h>
+
+#include "base/text.h"
+#include "statemachine/comparison/misreadings.h"
+
+/* A row costs 1, and 1 for each KiB. */
+constexpr uint64_t COMPARISON_STEP_COST = 4000;
+
+struct comparison {
+    struct compared_versions versions;
+    struct type_pairs pairs;
+    struct misreadings misreadings;
+
+    size_t table; /* among those of the new version */
+    size_t cursor_bytes;
+    char cursor[LOCKSTEP_STATE_KEY_BYTES_MAX];
+};
+
+/* The types of a table's rows in both versions; NULL if the new version does not say what they are. */
+static struct type_pair *table_type_pair(struct type_pairs *pairs, const struct declared_table *table)
+{
+    const struct declared_table *old = declarations_find_table(pairs->old, table->name);
+    if (table->type[0] == 0) return nullptr;
+    if (old != nullptr && old->type[0] != 0) return type_pairs_get(pairs, slice_of(old->type), slice_of(table->type));
+
+    /* The old version may have stored the same message under these keys, without declaring a table. */
+    struct message_type type;
+    const bool was_known = message_type_find(declarations_descriptors(pairs->old), slice_of(table->type), &type);
+    return type_pairs_get(pairs, slice_of(was_known ? table->type : ""), slice_of(table->type));
+}
+
+/* --- the pass over the rows --- */
+
+struct comparison *comparison_open(const struct compared_versions *versions)
+{
+    struct comparison *comparison = calloc(1, sizeof *comparison);
+    if (comparison == nullptr) return nullptr;
+
+    comparison->versions = *versions;
+    comparison->pairs = (struct type_pairs){versions->old, versions->new, .is_rollback = versions->is_rollback};
+    comparison->misreadings.pairs = &comparison->pairs;
+    return comparison;
+}
+
+void comparison_close(struct comparison *comparison)
+{
+    if (comparison == nullptr) return;
+
+    type_pairs_close(&comparison->pairs);
+    free(comparison);
+}
+
+/* Examine the next rows of the current table. Returns whether any may remain. */
+static bool comparison_read_rows(struct comparison *comparison, struct type_pair *pair)
+{
+    struct lockstep_map *map = comparison->versions.map;
+    const struct hash_set *converted = comparison->versions.converted;
+
+    char prefix[DECLARED_NAME_BYTES + 1];
+    struct lockstep_range rows = declared_table_rows(&comparison->versions.new->tables[comparison->table], prefix);
+    rows.key = (struct lockstep_bytes){comparison->cursor, comparison->cursor_bytes};
+
+    for (uint64_t cost = 0; cost < COMPARISON_STEP_COST; cost += 1 + rows.value.count / 1024) {
+        if (!map->next(map, MAP_AUTHOR_KEYSPACE, &rows)) return false;
+
+        const struct examined_row row = {
+            .key = slice_of_bytes(rows.key.at, rows.key.count),
+            .value = rows.value.count > 0 ? slice_of_bytes(rows.value.at, rows.value.count) : slice_of(""),
+            .is_converted =
+                converted->count > 0 && hash_set_contains(converted, XXH3_64bits(rows.key.at, rows.key.count)),
+        };
+        misreadings_examine(&comparison->misreadings, pair, &row);
+    }
+
+    memcpy(comparison->cursor, rows.key.at, rows.key.count);
+    comparison->cursor_bytes = rows.key.count;
+    return true;
+}
+
+bool comparison_step(struct comparison *comparison)
+{
+    const struct declarations *new = comparison->versions.new;
+    if (comparison->table == new->table_count) return false;
+
+    struct type_pair *pair = table_type_pair(&comparison->pairs, &new->tables[comparison->table]);
+    const bool has_suspects = pair != nullptr && pair->has_suspects;
+
+    /* If the rows' own type is not described, the first step has noted all there is to say. */
+    if (!has_suspects || !comparison_read_rows(comparison, pair) || pair->is_undescribed) {
+        comparison->table++;
+        comparison->cursor_bytes = 0;
+    }
+
+    /* This releases the rows that were read from disk. */
+    (void)comparison->versions.map->commit(comparison->versions.map);
+    return true;
+}
+
+/* --- data without a declared type --- */
+
+static void pair_with_namesake(void *context, struct slice name)
+{
+    struct type_pairs *pairs = context;
+    struct message_type type;
+    struct slice rest = name;
+    if (slice_take(&rest, "google.protobuf.")) return;
+
+    if (message_type_find(declarations_descriptors(pairs->new), name, &type)) (void)type_pairs_get(pairs, name, name);
+}
+
+/* Compare every message that keeps its name, since any of them may be stored outside the tables. */
+static void type_pairs_add_namesakes(struct type_pairs *pairs)
+{
+    const struct slice old = declarations_descriptors(pairs->old);
+    if (!slice_equals(old, declarations_descriptors(pairs->new))) message_types_visit(old, pair_with_namesake, pairs);
+}
+
+/* Find a notable suspect in `pair` or a later one. */
+static bool type_pairs_find_suspect(const struct type_pair *pair, struct suspect *ret)
+{
+    for (; pair != nullptr; pair = pair->next)
+        for (size_t i = 0; i < pair->field_count && pair->old_name.size > 0; i++)
+            if (suspect_of_field(pair, &pair->fields[i], ret)) return true;
+    return false;
+}
+
+static uint64_t comparison_count_untyped_keys(const struct comparison *comparison)
+{
+    const struct compared_versions *versions = &comparison->versions;
+    uint64_t count = versions->map->totals(versions->map, MAP_AUTHOR_KEYSPACE)->count;
+
+    for (size_t i = 0; i < versions->new->table_count; i++)
+        if (versions->new->tables[i].type[0] != 0)
+            count -= declared_table_count_rows(&versions->new->tables[i], versions->map);
+    return count;
+}
+
+static void comparison_report_untyped(struct comparison *comparison, struct findings *findings)
+{
+    const uint64_t key_count = comparison_count_untyped_keys(comparison);
+    const uint64_t work_count = comparison->versions.pending_work;
+    if (key_count == 0 && work_count == 0) return;
+
+    struct suspect suspect;
+    type_pairs_add_namesakes(&comparison->pairs);
+    if (!type_pairs_find_suspect(comparison->pairs.first, &suspect)) return;
+
+    findings_add(findings, FINDING_NOTE,
+                 "%s%s%s were not compared, because they have no declared type; if they hold messages, note that %s",
+                 work_count > 0 ? "the payloads of timers and jobs" : "",
+                 work_count > 0 && key_count > 0 ? " and " : "",
+                 key_count > 0 ? "the values outside of typed tables" : "", suspect_describe(&suspect).text);
+}
+
+/* --- the result --- */
+
+static void comparison_report_misreading(const struct misreading *item, struct findings *findings)
+{
+    const struct finding rows = finding_count(item->row_count, "row");
+    const char *such_as = item->row_count > 1 ? "such as " : "";
+
+    if (item->is_converted)
+        findings_add(findings, FINDING_DRAWBACK, "make sure that convert() has handled this in %s (%s%s): %s",
+                     rows.text, such_as, item->first_key, item->change.text);
+    else
+        findings_add(findings, FINDING_RISK, "the new version would %s %s (%s%s): %s",
+                     item->kind == SUSPECT_DROPPED ? "lose data of" : "misread", rows.text, such_as, item->first_key,
+                     item->change.text);
+}
+
+/* A rollback leaves the tables of the newer version in the map, where that version finds them again. */
+static void comparison_report_tables(const struct compared_versions *versions, struct findings *findings)
+{
+    for (const struct declared_table *old = versions->old->tables;
+         old < versions->old->tables + versions->old->table_count; old++) {
+        const struct declared_table *new = declarations_find_table(versions->new, old->name);
+        const bool loses_type = new != nullptr &&new->type[0] == 0 && old->type[0] != 0;
+        const uint64_t row_count = new == nullptr || loses_type ? declared_table_count_rows(old, versions->map) : 0;
+        if (row_count == 0) continue;
+
+        if (loses_type)
+            findings_add(findings, FINDING_NOTE, "the table %s was not compared, because it no longer has a type",
+                         old->name);
+        else
+            findings_add(findings, versions->is_rollback ? FINDING_NOTE : FINDING_RISK,
+                         "the table %s is gone or renamed, so the new version does not see its %s", old->name,
+                         finding_count(row_count, "row").text);
+    }
+}
+
+void comparison_report(struct comparison *comparison, struct findings *findings)
+{
+    const struct misreadings *misreadings = &comparison->misreadings;
+    comparison_report_tables(&comparison->versions, findings);
+    for (size_t i = 0; i < misreadings->count; i++) comparison_report_misreading(&misreadings->items[i], findings);
+
+    if (misreadings->omission.text[0] != 0) findings_add(findings, FINDING_NOTE, "%s", misreadings->omission.text);
+    comparison_report_untyped(comparison, findings);
+
+    if (comparison->pairs.lacks_memory)
+        findings_add(findings, FINDING_RISK, "some rows were not compared, because memory has run out");
+}
+
+/* --- without a state --- */
+
+void comparison_list_suspects(const struct declarations *old, const struct declarations *new, struct findings *findings)
+{
+    for (size_t i = 0; i < old->table_count; i++)
+        if (declarations_find_table(new, old->tables[i].name) == nullptr)
+            findings_add(findings, FINDING_DRAWBACK, "the table %s is gone or renamed", old->tables[i].name);
+
+    struct type_pairs pairs = {.old = old, .new = new};
+    for (size_t i = 0; i < new->table_count; i++)
+        if (declarations_find_table(old, new->tables[i].name) != nullptr)
+            (void)table_type_pair(&pairs, &new->tables[i]);
+
+    struct suspect suspect;
+    for (const struct type_pair *pair = pairs.first; pair != nullptr; pair = pair->next)
+        for (size_t i = 0; i < pair->field_count && pair->old_name.size > 0; i++)
+            if (suspect_of_field(pair, &pair->fields[i], &suspect))
+                findings_add(findings, FINDING_DRAWBACK, "%s", suspect_describe(&suspect).text);
+
+    const struct type_pair *last_of_tables = pairs.last;
+    type_pairs_add_namesakes(&pairs);
+    if (type_pairs_find_suspect(last_of_tables != nullptr ? last_of_tables->next : pairs.first, &suspect))
+        findings_add(findings, FINDING_NOTE, "%s; make sure that no timer, job or value of the map holds that message",
+                     suspect_describe(&suspect).text);
+
+    type_pairs_close(&pairs);
+}
