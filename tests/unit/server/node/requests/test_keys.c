@@ -45,8 +45,8 @@ static void install_builds(uint32_t level)
         cluster_build_install(cluster, i, (struct node_build){.levels = {LEVEL_WITHOUT_RETENTION, level}});
 }
 
-/* A cluster that was bootstrapped at this level, and is ready to be finalized. */
-static void begin_upgraded_from(uint32_t level)
+/* A cluster that was bootstrapped at one level, and is ready to be finalized at the next. */
+static void begin_upgraded(uint32_t level, uint32_t next_level)
 {
     struct cluster_options options = {
         .nodes = node_count = 3, .seed = unit_seed(1), .sessions = cluster_session_limits()};
@@ -56,7 +56,7 @@ static void begin_upgraded_from(uint32_t level)
     for (unsigned i = 0; i < node_count; i++) start_node(i);
     ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
 
-    install_builds(FORMAT_LEVEL);
+    install_builds(next_level);
     power_cut_everywhere();
     expect_healthy(CLUSTER_V1);
     leader = leader_of(cluster);
@@ -80,7 +80,7 @@ TEST(retention_of_a_new_cluster_can_be_changed_within_limits_and_survives_a_rest
 
 TEST(upgrade_keeps_the_keys_and_the_old_retention_until_the_operator_sets_one)
 {
-    begin_upgraded_from(LEVEL_WITHOUT_RETENTION);
+    begin_upgraded(LEVEL_WITHOUT_RETENTION, FORMAT_LEVEL);
     expect_refusal(set_retention(600), "finalize-upgrade");
     const uint32_t first = propose_key(follower, 0, wall_ms());
     const log_position position = outcome_of(first).position;
@@ -99,7 +99,7 @@ TEST(upgrade_keeps_the_keys_and_the_old_retention_until_the_operator_sets_one)
 
 TEST(follower_that_has_missed_the_upgrade_cannot_bring_an_evicted_key_back) /* E12 */
 {
-    begin_upgraded_from(LEVEL_WITHOUT_RETENTION);
+    begin_upgraded(LEVEL_WITHOUT_RETENTION, 600);
     const struct node_machine_request finalize = {.action = NODE_MACHINE_FINALIZE_UPGRADE};
     cluster_pause(cluster, follower, true);
     expect_done(operate(leader, finalize));
@@ -122,7 +122,7 @@ TEST(follower_that_has_missed_the_upgrade_cannot_bring_an_evicted_key_back) /* E
 TEST(generated_key_is_applied_once_although_a_follower_has_missed_the_change_to_level_700) /* E11 */
 {
     char before[64], after[64];
-    begin_upgraded_from(600);
+    begin_upgraded(600, 700);
     snprintf(before, sizeof before, "lockstep-%013" PRIu64 "-%032d", wall_ms(), 1);
     snprintf(after, sizeof after, "lockstep-%013" PRIu64 "-%032d", wall_ms(), 2);
 
