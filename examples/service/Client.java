@@ -28,9 +28,12 @@ final class Client {
         System.out.println(words[0] + " has " + account.getCents() + " cents");
       } catch (Channel.CallException error) {
         Status status = error.getStatus();
+
+        // The description can quote a proxy's error page, which has several lines.
+        String why = String.valueOf(status.getDescription()).replaceAll("\\s+", " ");
         System.out.printf(
             "%s, status %d, key %s: %s%n",
-            error.outcome, status.getCode().value(), error.key, status.getDescription());
+            error.outcome, status.getCode().value(), error.key, why);
         exitCode = 1;
       }
     }

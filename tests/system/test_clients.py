@@ -542,6 +542,7 @@ class FakeNode(rpc.LockstepServicer):
         self.metadata, self.events, self.changes = [], [], []
         self.located = pb.LocateResponse()
         self.keep_alives_to_hold = 0
+        self.serves_pings = False
 
     def _serve(self, request, context):
         self.requests.append(request)
@@ -555,6 +556,8 @@ class FakeNode(rpc.LockstepServicer):
         return pb.OpenSessionResponse(session=next(self.sessions), expiry_ms=300, window=8)
 
     def Ping(self, request, context):
+        if self.serves_pings:
+            return pb.PingResponse()
         context.abort(grpc.StatusCode.UNIMPLEMENTED, "any answer shows that the node is alive")
 
     def Locate(self, request, context):
@@ -731,6 +734,7 @@ class Protocol(WithFakes):
     @behaviour
     def test_a_keep_alive_without_an_answer_is_repeated_although_pings_succeed(self, client):  # C5
         """Behind a gRPC proxy, other nodes answer the pings for a frozen one."""
+        client.fake.serves_pings = True
         client.fake.keep_alives_to_hold = 1
         self.addCleanup(client.fake.is_kept.set)
         client.propose(command="a")

@@ -112,6 +112,7 @@ class End:
 
 class Stub:
     def __init__(self, enter, endpoints, folder, language, prefix=()):
+        self.language = language
         self.program = enter(start_stub(folder, language, endpoints, prefix))
 
     def deposit(self, name, key=None, seconds=None):
@@ -119,7 +120,9 @@ class Stub:
         if balance := re.fullmatch(r"\w+ has (\d+) cents\n", line):
             return End("applied", cents=int(balance[1]))
 
-        outcome, status, key = re.match(r"(\w+), status (\d+), key (\S+): ", line).groups()
+        failure = re.match(r"(\w+), status (\d+), key (\S+): ", line)
+        assert failure, f"{self.language} has printed {line!r}"
+        outcome, status, key = failure.groups()
         words = re.findall("[A-Z][a-z]+", outcome) or outcome.split("_")
         return End(" ".join(words).lower().removeprefix("outcome "), STATUS_NAMES[int(status)], key, text=line)
 
