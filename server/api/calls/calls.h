@@ -140,14 +140,15 @@ struct method {
     void (*applied)(struct call *call, const struct reply *outcome);
     void (*queried)(struct call *call, const struct reply *answer);
 
-    void (*resume)(struct call *call);   /* after a wait in api.methods.ready, or for a turn */
-    void (*writable)(struct call *call); /* there is space to send again */
-    bool (*expire)(struct call *call);   /* the deadline has passed; false = use the default handling */
-    void (*review)(struct call *call);   /* end the call if no longer permitted (F5) */
-    void (*stop)(struct call *call);     /* the node stops */
-    void (*end)(struct call *call);      /* free the method's part of the call */
-    size_t state_bytes;                  /* size of call.state, which starts zeroed */
-    bool is_for_stubs;                   /* report transient errors as UNAVAILABLE, which stubs retry */
+    void (*resume)(struct call *call);     /* after a wait in api.methods.ready, or for a turn */
+    void (*writable)(struct call *call);   /* there is space to send again */
+    bool (*expire)(struct call *call);     /* the deadline has passed; false = use the default handling */
+    void (*review)(struct call *call);     /* end the call if no longer permitted (F5) */
+    void (*stop)(struct call *call);       /* the node stops */
+    void (*end)(struct call *call);        /* free the method's part of the call */
+    size_t state_bytes;                    /* size of call.state, which starts zeroed */
+    bool is_plain_command, is_plain_query; /* the state machine gets the request, without the name of a method */
+    bool is_for_stubs;                     /* report transient errors as UNAVAILABLE, which stubs retry */
 };
 
 #define METHOD(name, handler, path, permission, flags) extern const struct method handler;

@@ -79,9 +79,9 @@ static bool failures_find_method(const struct call *call, struct profile_key *re
     } else if (built_in != NULL) {
         *ret = (struct profile_key){.kind = built_in->is_query ? PROFILE_QUERY : PROFILE_COMMAND};
         text_append(ret->name, sizeof ret->name, "%s", built_in->path);
-    } else if (call->method == &method_propose || call->method == &method_propose_stream) {
+    } else if (call->method != NULL && call->method->is_plain_command) {
         *ret = profile_fixed_keys[PROFILE_ROW_UNNAMED + PROFILE_COMMAND];
-    } else if (call->method == &method_query) {
+    } else if (call->method != NULL && call->method->is_plain_query) {
         *ret = profile_fixed_keys[PROFILE_ROW_UNNAMED + PROFILE_QUERY];
     } else {
         return false;

@@ -228,11 +228,13 @@ void query_respond(struct call *call, const struct reply *answer)
         call_finish_put(call, call_put(call, &response), "too many answers wait on this connection; read them");
 }
 
-const struct method method_propose = {.message = propose_message, .applied = propose_answered, .resume = retry_resume};
+const struct method method_propose = {
+    .message = propose_message, .applied = propose_answered, .resume = retry_resume, .is_plain_command = true};
 const struct method method_query = {.message = query_message,
                                     .queried = query_answered,
                                     .resume = query_resume,
                                     .expire = method_call_expire,
                                     .review = method_call_review,
                                     .stop = method_call_stop,
-                                    .end = method_call_end};
+                                    .end = method_call_end,
+                                    .is_plain_query = true};

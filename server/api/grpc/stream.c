@@ -512,4 +512,5 @@ const struct method method_propose_stream = {
     .writable = stream_answer_due,
     .end = stream_end,
     .state_bytes = sizeof(struct propose_stream),
+    .is_plain_command = true,
 };
