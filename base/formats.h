@@ -48,7 +48,7 @@ enum {
 
     /* Records that are stored in both kinds of files, and also sent to peers. */
     FORMAT(ENTRY, 700, 200),          /* proto/log/entry.h */
-    FORMAT(CONFIGURATION, 600, 200),  /* storage/configuration.c */
+    FORMAT(CONFIGURATION, 700, 600),  /* storage/configuration.c */
     FORMAT(BOOTSTRAP, 200, 200),      /* storage/directory/identity.c */
     FORMAT(SNAPSHOT_STATE, 400, 400), /* statemachine/runner/snapshot.c */
     FORMAT(SESSIONS, 700, 600),       /* statemachine/runner/session_state.c, statemachine/runner/keys.c */

@@ -9,7 +9,8 @@
  *               64 first_quota_bytes u64   72 secret[32]  104 keys_max u32  108 bootstrap_s u32
  *              112 members, then removed names[64], then a struct machine_record (machine_change.h)
  *                   Version 600 ends with a struct quota_record, which may be all zero. A configuration without
- *                   a quota record, bootstrap_s and key_retention_s has version 200.
+ *                   a quota record, bootstrap_s and key_retention_s has version 200. One whose
+ *                   machine change sets has_gone_back has version 700.
  * member         0 id u64   8 role u8   9 priority u8  10 zero[6]
  *               16 name[64]   80 client[272]  352 peer[272]: texts end with a 0 and are padded with zeros */
 #include "storage/configuration.h"
@@ -24,7 +25,7 @@
 #include "lockstep/errors.h"
 
 enum { CONFIGURATION_MAGIC = 0x4743534c /* "LSCG" */, CRC_FROM = 8, VERSION_WITH_QUOTA = 600 };
-enum { VERSION_WITH_BOOTSTRAP_TIME = 600, VERSION_WITH_KEY_RETENTION = 600 };
+enum { VERSION_WITH_BOOTSTRAP_TIME = 600, VERSION_WITH_KEY_RETENTION = 600, VERSION_WITH_DIRECTION = 700 };
 
 struct configuration_head {
     uint32_t magic, crc, version, bytes;
@@ -96,9 +97,15 @@ static bool configuration_quota_valid(const struct configuration *c)
 
 static uint32_t configuration_version(const struct configuration *c)
 {
+    if (c->machine.newest.has_gone_back != 0) return VERSION_WITH_DIRECTION;
     if (c->key_retention_s != 0) return VERSION_WITH_KEY_RETENTION;
     if (c->constants.bootstrap_s != 0) return VERSION_WITH_BOOTSTRAP_TIME;
     return c->quota.wanted_bytes != 0 ? VERSION_WITH_QUOTA : FORMAT_LEVEL_FIRST;
+}
+
+bool configuration_can_record_direction(const struct configuration *c)
+{
+    return c->format_level >= VERSION_WITH_DIRECTION;
 }
 
 bool configuration_valid(const struct configuration *c)
@@ -108,6 +115,7 @@ bool configuration_valid(const struct configuration *c)
     if ((c->cluster_id == 0) != (c->incarnation == 0)) return false;
     if (!machine_record_valid(&c->machine) || c->removed_count > CONFIGURATION_REMOVED_MAX) return false;
     if (!configuration_quota_valid(c)) return false;
+    if (c->machine.newest.has_gone_back != 0 && !configuration_can_record_direction(c)) return false;
     if (c->constants.bootstrap_s > UINT32_MAX || c->key_retention_s > KEY_RETENTION_S_MAX) return false;
 
     for (uint32_t i = 0; i < c->removed_count; i++)

@@ -113,6 +113,7 @@ bool configuration_can_record_bootstrap_time(const struct configuration *configu
 bool configuration_can_record_quota(const struct configuration *configuration);
 /* Whether the configuration's format level has the key retention. */
 bool configuration_can_record_key_retention(const struct configuration *configuration);
+bool configuration_can_record_direction(const struct configuration *c); /* machine_change.has_gone_back */
 bool configuration_is_joint(const struct configuration *configuration);
 /* Turn a joint configuration into the configuration that follows it. Any other configuration stays as it is. */
 void configuration_end_joint(struct configuration *joint);

@@ -155,6 +155,7 @@ bool machine_record_valid(const struct machine_record *record)
     if (!version_valid(&record->previous) || !version_valid(&record->active)) return false;
 
     const struct machine_change *change = &record->newest;
+    if (change->has_gone_back > 1) return false;
     if (change->kind == MACHINE_CHANGE_NONE) return change->index == 0;
     if (change->kind > MACHINE_CHANGE_SKIP) return false;
     if (change->kind == MACHINE_CHANGE_SKIP && (record->skipped_count == 0 || change->at.position == 0)) return false;

@@ -143,10 +143,11 @@ enum machine_change_kind {
 };
 
 struct machine_change {
-    uint64_t kind;       /* enum machine_change_kind */
-    raft_index index;    /* the machine change's own entry */
-    raft_index previous; /* the entry of the machine change before; 0 = none */
-    struct log_point at; /* not after the machine change's own entry */
+    uint32_t kind;          /* enum machine_change_kind */
+    uint32_t has_gone_back; /* 1 = the active version is there by an operator's rollback. 0 below level 700 */
+    raft_index index;       /* the machine change's own entry */
+    raft_index previous;    /* the entry of the machine change before; 0 = none */
+    struct log_point at;    /* not after the machine change's own entry */
 };
 
 enum { SKIPPED_KEPT = 64 };

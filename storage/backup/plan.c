@@ -218,7 +218,11 @@ static int plan_give_change(struct plan_reading *r, const struct archive_change 
     /* If the history ends in the middle of a membership change, the next configuration must complete it (R6). */
     configuration_end_joint(&next);
     record->newest = (struct machine_change){
-        .kind = change->is.kind, .index = base->index + 1, .previous = record->newest.index, .at = change->is.at};
+        .kind = change->is.kind,
+        .has_gone_back = change->is.kind == MACHINE_CHANGE_SKIP ? record->newest.has_gone_back : 0,
+        .index = base->index + 1,
+        .previous = record->newest.index,
+        .at = change->is.at};
     if (change->is.kind == MACHINE_CHANGE_SKIP) {
         memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *record->skipped);
         record->skipped[0] = change->skipped;

@@ -231,8 +231,11 @@ class Indexes(PlanCase):
         size = re.search(r"note: the new index row.name takes ([\d.]+) KiB, and must be built from 8,000 rows", plan)
         self.assertAlmostEqual(float(size[1]), (self.usage() - before) / 1024, delta=2)
 
-        # Going forward again is no rollback.
+        # Going forward again is no rollback, even after a restart.
         self.assertIn("note: the index row.name is deleted", self.upgrade(plain))
+        self.lockstep("member", "snapshot", "n1")
+        self.nodes.stop()
+        self.nodes.start().settled()
         self.upgrade(indexed, code=5)
         self.lockstep("state", "quota", "2MiB")
         self.assertNotIn("warning", self.upgrade(indexed))

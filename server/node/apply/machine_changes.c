@@ -30,10 +30,8 @@ struct node_machine_changes {
     /* In log order. Machine changes are rare, so the list grows by realloc(). */
     struct known_change *list;
     size_t count;
-    unsigned skips_in_a_row;    /* of the active version */
-    uint64_t skipped_ns;        /* when the last of them was committed */
-    struct version_id previous; /* of the record before the next machine change */
-    bool has_rolled_back;       /* the last switch of versions was a rollback */
+    unsigned skips_in_a_row; /* of the active version */
+    uint64_t skipped_ns;     /* when the last of them was committed */
 };
 
 const struct machine_record *node_record(const struct apply *apply)
@@ -43,15 +41,8 @@ const struct machine_record *node_record(const struct apply *apply)
 
 bool node_version_is_rollback(const struct apply *apply, const struct version_id *id)
 {
-    return version_same(id, &node_record(apply)->previous.id) && !apply->machine_changes->has_rolled_back;
-}
-
-static void machine_changes_note_direction(struct node_machine_changes *changes, const struct machine_record *record)
-{
-    const bool is_return =
-        record->newest.kind == MACHINE_CHANGE_VERSION && version_same(&record->active.id, &changes->previous);
-    if (record->newest.kind != MACHINE_CHANGE_SKIP) changes->has_rolled_back = is_return && !changes->has_rolled_back;
-    changes->previous = record->previous.id;
+    const struct machine_record *record = node_record(apply);
+    return version_same(id, &record->previous.id) && record->newest.has_gone_back == 0;
 }
 
 raft_index node_machine_change_index(const struct apply *apply)
@@ -179,8 +170,6 @@ static int machine_change_read(struct apply *apply, raft_index index, struct con
 int node_machine_changes_recover(struct apply *apply, raft_index snapshot)
 {
     struct configuration configuration;
-    apply->machine_changes->previous = node_record(apply)->previous.id;
-
     for (raft_index index = node_machine_change_index(apply); index > snapshot;
          index = configuration.machine.newest.previous) {
         int rc = machine_change_read(apply, index, &configuration);
@@ -200,8 +189,6 @@ bool node_machine_changes_commit(struct apply *apply, const struct storage_confi
     if (machine_changes_insert(apply->machine_changes, apply->machine_changes->count, record) != 0)
         node_fail(apply, LOCKSTEP_ENOMEM, "not enough memory for the machine change of entry %" PRIu64,
                   configuration->index);
-
-    machine_changes_note_direction(apply->machine_changes, record);
 
     /* Count the skips that follow each other closely under one version, so that the status can suggest a rollback. */
     if (record->newest.kind != MACHINE_CHANGE_SKIP ||

@@ -16,7 +16,7 @@ raft_index node_machine_change_index(const struct apply *apply);
 bool node_machine_change_is_pending(const struct apply *apply);
 
 /* Whether a switch to this version would go back to the one before. Returning to a version that was itself rolled back
- * is an upgrade, if this node has seen that rollback. The result affects only what a dry run asks. */
+ * is an upgrade, from level 700 on. */
 bool node_version_is_rollback(const struct apply *apply, const struct version_id *id);
 
 /* Whether an upgrade has named the active version from this place on, and no snapshot contains that machine change

@@ -72,8 +72,11 @@ int node_machine_change_begin(struct requests *requests, enum machine_change_kin
     /* No entry is open now, so the caller's configuration will be the next entry. */
     raft_index index = ring_last(requests->ring).index + 1;
     if (at.index == 0) at.index = index;
-    ret->machine.newest = (struct machine_change){
-        .kind = kind, .index = index, .previous = node_machine_change_index(&requests->apply), .at = at};
+    ret->machine.newest = (struct machine_change){.kind = kind,
+                                                  .has_gone_back = ret->machine.newest.has_gone_back,
+                                                  .index = index,
+                                                  .previous = node_machine_change_index(&requests->apply),
+                                                  .at = at};
     node_wake(requests, NODE_LOOP);
     return 0;
 }
@@ -85,6 +88,9 @@ int node_append_version_change(struct requests *requests, enum machine_change_ki
     struct machine_record *record = &next.machine;
     int rc = node_machine_change_begin(requests, kind, at, &next);
     if (rc != 0) return rc;
+
+    const bool goes_back = kind == MACHINE_CHANGE_VERSION && node_version_is_rollback(&requests->apply, &version.id);
+    record->newest.has_gone_back = goes_back && configuration_can_record_direction(&next);
 
     /* `previous` is the target of a rollback, so it must be a version that has actually run. The active version has
      * not if it begins after the halting command, or is being replaced at its very first command. */

@@ -103,7 +103,7 @@ static struct configuration with_skipped(uint64_t count)
                                         .active = {.id = {{3}}, .text = "3 beta"},
                                         .active_index = 9,
                                         .active_from = 70,
-                                        .newest = {MACHINE_CHANGE_VERSION, 9, 8, {9, 0}},
+                                        .newest = {MACHINE_CHANGE_VERSION, 0, 9, 8, {9, 0}},
                                         .skipped_count = count};
     for (unsigned i = 0; i < machine_record_skipped(&c.machine); i++)
         c.machine.skipped[i] =
@@ -234,6 +234,19 @@ TEST(quota_record_needs_level_600_and_quotas_up_to_the_wanted_one)
         reseal(bytes, count);
         ck_assert_int_eq(configuration_read(bytes, count, &back), LOCKSTEP_ECORRUPT);
     }
+}
+
+TEST(direction_of_a_machine_change_needs_level_700)
+{
+    struct configuration c = three(1), back;
+    uint8_t bytes[CONFIGURATION_BYTES_MAX];
+    c.machine.newest = (struct machine_change){MACHINE_CHANGE_VERSION, .has_gone_back = 1, .index = 5, .at = {5, 0}};
+    c.format_level = 600;
+    ck_assert(!configuration_valid(&c));
+
+    c.format_level = 700;
+    ck_assert_int_eq(configuration_read(bytes, configuration_write(&c, bytes), &back), 0);
+    ck_assert_uint_eq(back.machine.newest.has_gone_back, 1);
 }
 
 TEST(time_of_the_bootstrap_is_stored_with_or_without_a_quota_record)

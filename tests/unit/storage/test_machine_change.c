@@ -53,17 +53,17 @@ TEST(an_impossible_record_is_refused)
         uint64_t skipped_count;
         bool valid;
     } cases[] = {
-        {"the bootstrap", {MACHINE_CHANGE_NONE, 0, 0, {0, 0}}, 0, true},
-        {"an upgrade", {MACHINE_CHANGE_VERSION, 9, 0, {9, 0}}, 0, true},
-        {"a return", {MACHINE_CHANGE_ROLLBACK, 9, 8, {8, 0}}, 0, true},
-        {"a skip", {MACHINE_CHANGE_SKIP, 9, 0, {7, 3}}, 1, true},
-        {"an entry without a kind", {MACHINE_CHANGE_NONE, 9, 0, {9, 0}}, 0, false},
-        {"an unknown kind", {MACHINE_CHANGE_SKIP + 1, 9, 0, {9, 0}}, 0, false},
-        {"a chain without an end", {MACHINE_CHANGE_VERSION, 9, 9, {9, 0}}, 0, false},
-        {"no place", {MACHINE_CHANGE_VERSION, 9, 0, {0, 0}}, 0, false},
-        {"a place in the future", {MACHINE_CHANGE_VERSION, 9, 0, {10, 0}}, 0, false},
-        {"a skip without a skipped command", {MACHINE_CHANGE_SKIP, 9, 0, {7, 3}}, 0, false},
-        {"a skip without a command", {MACHINE_CHANGE_SKIP, 9, 0, {7, 0}}, 1, false},
+        {"the bootstrap", {MACHINE_CHANGE_NONE, 0, 0, 0, {0, 0}}, 0, true},
+        {"an upgrade", {MACHINE_CHANGE_VERSION, 0, 9, 0, {9, 0}}, 0, true},
+        {"a return", {MACHINE_CHANGE_ROLLBACK, 0, 9, 8, {8, 0}}, 0, true},
+        {"a skip", {MACHINE_CHANGE_SKIP, 0, 9, 0, {7, 3}}, 1, true},
+        {"an entry without a kind", {MACHINE_CHANGE_NONE, 0, 9, 0, {9, 0}}, 0, false},
+        {"an unknown kind", {MACHINE_CHANGE_SKIP + 1, 0, 9, 0, {9, 0}}, 0, false},
+        {"a chain without an end", {MACHINE_CHANGE_VERSION, 0, 9, 9, {9, 0}}, 0, false},
+        {"no place", {MACHINE_CHANGE_VERSION, 0, 9, 0, {0, 0}}, 0, false},
+        {"a place in the future", {MACHINE_CHANGE_VERSION, 0, 9, 0, {10, 0}}, 0, false},
+        {"a skip without a skipped command", {MACHINE_CHANGE_SKIP, 0, 9, 0, {7, 3}}, 0, false},
+        {"a skip without a command", {MACHINE_CHANGE_SKIP, 0, 9, 0, {7, 0}}, 1, false},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct machine_record record = {.newest = cases[i].machine_change, .skipped_count = cases[i].skipped_count};

@@ -799,7 +799,7 @@ static struct machine_record upgraded_directory(const char *directory, raft_inde
         later.members[later.member_count].role = later.member_count == 3 ? CONFIGURATION_INCOMING : CONFIGURATION_VOTER;
     }
     later.machine.active = (struct machine_version){.id = second.id, .text = "2"};
-    later.machine.newest = (struct machine_change){MACHINE_CHANGE_VERSION, CONFIGURATION_AT, 0, {at, 0}};
+    later.machine.newest = (struct machine_change){MACHINE_CHANGE_VERSION, 0, CONFIGURATION_AT, 0, {at, 0}};
     later.machine.skipped_count = 100;
     later.machine.skipped[SKIPPED_KEPT - 1].position = 3;
     old_directory(directory, true, &later);

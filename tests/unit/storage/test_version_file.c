@@ -168,7 +168,7 @@ TEST(a_log_needs_the_versions_that_apply_some_of_its_entries)
             struct machine_record *record = &next.configuration.machine;
             record->active.id.sha256[0] = (uint8_t)cases[i].active[k];
             if (k > 0)
-                record->newest = (struct machine_change){MACHINE_CHANGE_VERSION, next.index, 0, cases[i].at[k - 1]};
+                record->newest = (struct machine_change){MACHINE_CHANGE_VERSION, 0, next.index, 0, cases[i].at[k - 1]};
             version_needs_follow(&needs, &next);
         }
         for (unsigned k = 0; k < needs.count; k++) needed[k] = (char)needs.of[k].version.id.sha256[0];
