@@ -720,6 +720,7 @@ bool child_process_restore(struct child_process *child, const struct machine_und
     setup.restores = true;
     setup.converts = writer != child->machine;
     setup.checks_work = setup.converts;
+    setup.is_rollback = true; /* --from may name the newer version, so only what even a rollback asks about is a risk */
     memcpy(setup.written_by, writer->info.version, sizeof setup.written_by);
 
     /* Take the log position from the snapshot, so that the next generated entry directly follows the restored state. */

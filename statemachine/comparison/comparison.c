@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <xxhash.h>
 
+#include "base/hash_set.h"
 #include "base/text.h"
 #include "statemachine/comparison/misreadings.h"
 
@@ -16,6 +17,8 @@ struct comparison {
     struct compared_versions versions;
     struct type_pairs pairs;
     struct misreadings misreadings;
+    struct type_pair *row_types[LOCKSTEP_TABLES_MAX]; /* of the new version's tables; NULL = it has no suspect */
+    struct hash_set converted;                        /* the keys in those tables that convert() has written */
 
     size_t table; /* among those of the new version */
     size_t cursor_bytes;
@@ -45,6 +48,11 @@ struct comparison *comparison_open(const struct compared_versions *versions)
     comparison->versions = *versions;
     comparison->pairs = (struct type_pairs){versions->old, versions->new, .is_rollback = versions->is_rollback};
     comparison->misreadings.pairs = &comparison->pairs;
+
+    for (size_t i = 0; i < versions->new->table_count; i++) {
+        struct type_pair *pair = table_type_pair(&comparison->pairs, &versions->new->tables[i]);
+        if (pair != nullptr && pair->has_suspects) comparison->row_types[i] = pair;
+    }
     return comparison;
 }
 
@@ -52,15 +60,38 @@ void comparison_close(struct comparison *comparison)
 {
     if (comparison == nullptr) return;
 
+    hash_set_close(&comparison->converted);
     type_pairs_close(&comparison->pairs);
     free(comparison);
+}
+
+static struct examined_row examined_row_of(struct lockstep_bytes key, struct lockstep_bytes value, enum row_stage stage)
+{
+    return (struct examined_row){slice_of_bytes(key.at, key.count),
+                                 value.count > 0 ? slice_of_bytes(value.at, value.count) : slice_of(""), stage};
+}
+
+void comparison_note_write(struct comparison *comparison, struct lockstep_bytes key, struct lockstep_bytes old_value)
+{
+    const struct declarations *new = comparison->versions.new;
+    const struct slice table_name = slice_before(slice_of_bytes(key.at, key.count), '/');
+    if (table_name.size + 1 >= key.count) return;
+
+    for (size_t i = 0; i < new->table_count; i++) {
+        if (comparison->row_types[i] == nullptr || !slice_is(table_name, new->tables[i].name)) continue;
+
+        const bool is_first_write = hash_set_add(&comparison->converted, XXH3_64bits(key.at, key.count));
+        const struct examined_row row = examined_row_of(key, old_value, ROW_BEFORE_CONVERT);
+        if (is_first_write && old_value.at != nullptr)
+            misreadings_examine(&comparison->misreadings, comparison->row_types[i], &row);
+    }
 }
 
 /* Examine the next rows of the current table. Returns whether any may remain. */
 static bool comparison_read_rows(struct comparison *comparison, struct type_pair *pair)
 {
     struct lockstep_map *map = comparison->versions.map;
-    const struct hash_set *converted = comparison->versions.converted;
+    const struct hash_set *converted = &comparison->converted;
 
     char prefix[DECLARED_NAME_BYTES + 1];
     struct lockstep_range rows = declared_table_rows(&comparison->versions.new->tables[comparison->table], prefix);
@@ -69,12 +100,10 @@ static bool comparison_read_rows(struct comparison *comparison, struct type_pair
     for (uint64_t cost = 0; cost < COMPARISON_STEP_COST; cost += 1 + rows.value.count / 1024) {
         if (!map->next(map, MAP_AUTHOR_KEYSPACE, &rows)) return false;
 
-        const struct examined_row row = {
-            .key = slice_of_bytes(rows.key.at, rows.key.count),
-            .value = rows.value.count > 0 ? slice_of_bytes(rows.value.at, rows.value.count) : slice_of(""),
-            .is_converted =
-                converted->count > 0 && hash_set_contains(converted, XXH3_64bits(rows.key.at, rows.key.count)),
-        };
+        const bool is_converted =
+            converted->count > 0 && hash_set_contains(converted, XXH3_64bits(rows.key.at, rows.key.count));
+        const struct examined_row row =
+            examined_row_of(rows.key, rows.value, is_converted ? ROW_AFTER_CONVERT : ROW_UNTOUCHED);
         misreadings_examine(&comparison->misreadings, pair, &row);
     }
 
@@ -88,11 +117,9 @@ bool comparison_step(struct comparison *comparison)
     const struct declarations *new = comparison->versions.new;
     if (comparison->table == new->table_count) return false;
 
-    struct type_pair *pair = table_type_pair(&comparison->pairs, &new->tables[comparison->table]);
-    const bool has_suspects = pair != nullptr && pair->has_suspects;
-
     /* If the rows' own type is not described, the first step has noted all there is to say. */
-    if (!has_suspects || !comparison_read_rows(comparison, pair) || pair->is_undescribed) {
+    struct type_pair *pair = comparison->row_types[comparison->table];
+    if (pair == nullptr || !comparison_read_rows(comparison, pair) || pair->is_undescribed) {
         comparison->table++;
         comparison->cursor_bytes = 0;
     }
@@ -141,10 +168,9 @@ static uint64_t comparison_count_untyped_keys(const struct comparison *compariso
     return count;
 }
 
-static void comparison_report_untyped(struct comparison *comparison, struct findings *findings)
+static void comparison_report_untyped(struct comparison *comparison, uint64_t work_count, struct findings *findings)
 {
     const uint64_t key_count = comparison_count_untyped_keys(comparison);
-    const uint64_t work_count = comparison->versions.pending_work;
     if (key_count == 0 && work_count == 0) return;
 
     struct suspect suspect;
@@ -165,7 +191,7 @@ static void comparison_report_misreading(const struct misreading *item, struct f
     const struct finding rows = finding_count(item->row_count, "row");
     const char *such_as = item->row_count > 1 ? "such as " : "";
 
-    if (item->is_converted)
+    if (item->is_converted && item->converted_difference != 0)
         findings_add(findings, FINDING_DRAWBACK, "make sure that convert() has handled this in %s (%s%s): %s",
                      rows.text, such_as, item->first_key, item->change.text);
     else
@@ -194,14 +220,32 @@ static void comparison_report_tables(const struct compared_versions *versions, s
     }
 }
 
-void comparison_report(struct comparison *comparison, struct findings *findings)
+/* Such rows are usually left from a version that was rolled back. */
+static void comparison_report_adopted_tables(const struct comparison *comparison, struct findings *findings)
+{
+    const struct compared_versions *versions = &comparison->versions;
+    for (size_t i = 0; i < versions->new->table_count; i++) {
+        const struct declared_table *table = &versions->new->tables[i];
+        if (comparison->row_types[i] == nullptr || comparison->row_types[i]->old_name.size > 0) continue;
+
+        const uint64_t row_count = declared_table_count_rows(table, versions->map);
+        if (row_count > comparison->converted.count)
+            findings_add(
+                findings, FINDING_NOTE,
+                "the table %s has %s already, whose meaning was not compared, because the active version lacks %s",
+                table->name, finding_count(row_count, "row").text, table->type);
+    }
+}
+
+void comparison_report(struct comparison *comparison, uint64_t work_count, struct findings *findings)
 {
     const struct misreadings *misreadings = &comparison->misreadings;
     comparison_report_tables(&comparison->versions, findings);
     for (size_t i = 0; i < misreadings->count; i++) comparison_report_misreading(&misreadings->items[i], findings);
 
+    comparison_report_adopted_tables(comparison, findings);
     if (misreadings->omission.text[0] != 0) findings_add(findings, FINDING_NOTE, "%s", misreadings->omission.text);
-    comparison_report_untyped(comparison, findings);
+    comparison_report_untyped(comparison, work_count, findings);
 
     if (comparison->pairs.lacks_memory)
         findings_add(findings, FINDING_RISK, "some rows were not compared, because memory has run out");

@@ -26,7 +26,7 @@ struct declared_table {
 /* Only the first declarations_bytes() are used, and need to exist. */
 struct declarations {
     uint64_t drops_nested_fields; /* an update erases the unknown fields of nested messages */
-    uint64_t usage_bytes;         /* of the state that this version runs; the runner sets it */
+    uint64_t usage_bytes;         /* of the state; only the active version's runner sets it */
     uint64_t table_count;
     struct declared_table tables[LOCKSTEP_TABLES_MAX];
     uint64_t descriptor_bytes; /* 0 if there are none, or too many */

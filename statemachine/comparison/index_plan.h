@@ -9,12 +9,12 @@
 
 /* What the new version's runtime knows about its state. */
 struct index_outlook {
-    uint64_t quota_bytes;
+    uint64_t usage_bytes, quota_bytes;
     bool is_old_runtime;                   /* of 0.6: it has no forecast, and does not enforce an unfinished index */
     const struct index_forecast *forecast; /* NULL = the rows were not checked */
 };
 
-/* Whether the new version declares an index that the old one lacks. Only then is a forecast worth waiting for. */
+/* Whether the new version declares an index that the old one lacks, or makes one unique. Only then is a forecast worth waiting for. */
 bool index_plan_adds_index(const struct compared_versions *versions);
 
 void index_plan_report(const struct compared_versions *versions, const struct index_outlook *outlook,

@@ -4,6 +4,7 @@
 #include "statemachine/comparison/misreadings.h"
 
 #include <sys/param.h>
+#include <xxhash.h>
 
 #include "base/text.h"
 
@@ -113,29 +114,43 @@ static bool entries_ascend(const struct field_pair *field, struct lockstep_wire_
 
 /* --- results --- */
 
-static void misreadings_add(struct misreadings *misreadings, const struct suspect *suspect)
+/* NULL = the list is full, or nothing was wrong before convert(). */
+static struct misreading *misreadings_find(struct misreadings *misreadings, const struct suspect *suspect)
 {
     const struct examined_row *row = misreadings->row;
-    struct misreading *item = misreadings->items;
-    struct misreading *end = item + misreadings->count;
-    while (item < end && !(item->pair == suspect->pair && item->number == suspect->number &&
-                           item->kind == suspect->kind && item->is_converted == row->is_converted))
-        item++;
+    const bool is_converted = row->stage != ROW_UNTOUCHED;
+    for (struct misreading *item = misreadings->items; item < misreadings->items + misreadings->count; item++)
+        if (item->pair == suspect->pair && item->number == suspect->number && item->kind == suspect->kind &&
+            item->is_converted == is_converted)
+            return item;
 
-    if (item == end) {
-        /* Converted rows need no confirmation, so they must leave places for the others. */
-        const size_t converted = misreadings->converted_count;
-        if ((row->is_converted ? converted : misreadings->count - converted) == MISREADINGS_MAX / 2) return;
+    /* Converted rows may need no confirmation, so they must leave places for the others. */
+    const size_t converted = misreadings->converted_count;
+    const bool is_full = (is_converted ? converted : misreadings->count - converted) == MISREADINGS_MAX / 2;
+    if (is_full || row->stage == ROW_AFTER_CONVERT) return nullptr;
 
-        *item = (struct misreading){suspect->pair, suspect->number, suspect->kind, row->is_converted,
-                                    .change = suspect_describe(suspect)};
-        text_printable(item->first_key, sizeof item->first_key, row->key.data, row->key.size);
-        misreadings->count++;
-        misreadings->converted_count += row->is_converted ? 1 : 0;
+    struct misreading *item = &misreadings->items[misreadings->count++];
+    *item = (struct misreading){suspect->pair, suspect->number, suspect->kind, is_converted,
+                                .change = suspect_describe(suspect)};
+    text_printable(item->first_key, sizeof item->first_key, row->key.data, row->key.size);
+    misreadings->converted_count += is_converted ? 1 : 0;
+    return item;
+}
+
+static void misreadings_add(struct misreadings *misreadings, const struct suspect *suspect)
+{
+    const enum row_stage stage = misreadings->row->stage;
+    struct misreading *found = misreadings_find(misreadings, suspect);
+    if (found == nullptr) return;
+
+    if (stage != ROW_UNTOUCHED) {
+        const struct lockstep_wire_field *item = &misreadings->item;
+        const uint64_t hash = XXH3_64bits_withSeed(item->bytes, item->count, item->value + item->type);
+        found->converted_difference += stage == ROW_BEFORE_CONVERT ? hash : 0 - hash;
     }
 
-    if (item->last_row != misreadings->row_number) item->row_count++;
-    item->last_row = misreadings->row_number;
+    if (stage != ROW_AFTER_CONVERT && found->last_row != misreadings->row_number) found->row_count++;
+    found->last_row = misreadings->row_number;
 }
 
 static void misreadings_omit(struct misreadings *misreadings, struct slice type, const char *why)
@@ -194,7 +209,9 @@ static void field_examine_scalar(const struct examined_field *at, enum lockstep_
     const bool is_named =
         field->new_enum.descriptor.size == 0 || message_enum_name(&field->new_enum, (int32_t)bits).size > 0;
 
-    if (type != kind_wire_type(field->new.kind) || !is_equal || !is_named) field_report_unreadable(at);
+    /* Nothing says which value of an enum stands for true. */
+    const bool was_flag = field->old.kind == MESSAGE_BOOL && field->new.kind == MESSAGE_ENUM;
+    if (type != kind_wire_type(field->new.kind) || !is_equal || !is_named || was_flag) field_report_unreadable(at);
 }
 
 static void field_examine_packed(const struct examined_field *at, enum lockstep_wire_type type,
@@ -346,6 +363,7 @@ static void message_examine_fields(struct misreadings *misreadings, const struct
             return;
         }
 
+        misreadings->item = item;
         struct field_pair *field = type_pair_find_field(pair, item.number);
         if (field != nullptr && field->suspicions != 0)
             field_examine_item(&(struct examined_field){misreadings, pair, field}, item, message->is_nested);
@@ -353,6 +371,7 @@ static void message_examine_fields(struct misreadings *misreadings, const struct
             misreadings_add(misreadings, &(struct suspect){pair, .number = item.number, .kind = SUSPECT_DROPPED});
     }
 
+    misreadings->item = (struct lockstep_wire_field){0};
     for (struct field_pair *field = pair->fields; field < pair->fields + pair->field_count; field++)
         if (field->suspicions != 0) field_examine_presence(&(struct examined_field){misreadings, pair, field});
 }

@@ -54,7 +54,9 @@ static void suspect_describe_change(const struct suspect *suspect, struct findin
     case SUSPECT_REQUIRED: SAY(to, "becomes required"); break;
     case SUSPECT_ONEOF: SAY(to, "shares a oneof with another field that may be set"); break;
     case SUSPECT_LOST_MEMBER: SAY(to, "is deleted from its oneof, which then seems to be empty"); break;
-    case SUSPECT_RESERVED: SAY(to, "reuses the reserved number %" PRIu32, field->number); break;
+    case SUSPECT_RESERVED:
+        SAY(to, "gets the values of a deleted field, whose number %" PRIu32 " was reserved", field->number);
+        break;
     case SUSPECT_ADDED:
         SAY(to, "reuses the number %" PRIu32 " of a deleted field, whose values are not %.*s", field->number,
             SLICE_WHOLE(new_type));

@@ -29,11 +29,41 @@ static bool names_are_alike(struct slice first, struct slice second)
     }
 }
 
-/* Whether a field has switched between two types that exist side by side. Otherwise its type was only renamed. */
+/* Whether the longer name is the shorter one with a prefix, as ORDER_PAID is of PAID. */
+static bool names_differ_by_prefix(struct slice first, struct slice second)
+{
+    const struct slice longer = first.size > second.size ? first : second;
+    const struct slice shorter = first.size > second.size ? second : first;
+
+    for (size_t i = 0; i < longer.size; i++)
+        if (longer.data[i] == '_' &&
+            names_are_alike(slice_between(longer.data + i, longer.data + longer.size), shorter))
+            return true;
+    return false;
+}
+
+static bool type_is_well_known(struct slice name)
+{
+    return slice_take(&name, WELL_KNOWN_PACKAGE);
+}
+
+/* Whether the names differ in more than their scope. */
+static bool type_is_renamed(struct slice old_name, struct slice new_name)
+{
+    const char *old_dot = memrchr(old_name.data, '.', old_name.size);
+    const char *new_dot = memrchr(new_name.data, '.', new_name.size);
+
+    return !names_are_alike(
+        slice_between(old_dot != nullptr ? old_dot + 1 : old_name.data, old_name.data + old_name.size),
+        slice_between(new_dot != nullptr ? new_dot + 1 : new_name.data, new_name.data + new_name.size));
+}
+
+/* Whether a field has switched between two types that exist side by side. Otherwise its type may have been renamed. */
 static bool types_are_distinct(const struct type_pairs *pairs, struct slice old_name, struct slice new_name)
 {
     struct message_type type;
     if (old_name.size == 0 || slice_equals(old_name, new_name)) return false;
+    if (type_is_well_known(old_name) || type_is_well_known(new_name)) return true;
 
     return message_type_find(declarations_descriptors(pairs->new), old_name, &type) ||
            message_type_find(declarations_descriptors(pairs->old), new_name, &type);
@@ -103,17 +133,53 @@ static struct slice enum_value_stem(const struct enum_values *values, const stru
     return slice_between(value->name.data + values->prefix_bytes, value->name.data + value->name.size);
 }
 
-/* Find the namesake of a value of the other version. PAID is the same value as STATUS_PAID. NULL = there is none. */
+/* Both return NULL if there is none. */
+static const struct message_enum_value *enum_values_find_number(const struct enum_values *values, int32_t number)
+{
+    const struct message_enum_value wanted = {.number = number};
+    return bsearch(&wanted, values->items, values->count, sizeof wanted, enum_values_compare);
+}
+
+static const struct message_enum_value *enum_values_find_name(const struct enum_values *values, struct slice name)
+{
+    for (const struct message_enum_value *value = values->items; value < values->items + values->count; value++)
+        if (names_are_alike(value->name, name)) return value;
+    return nullptr;
+}
+
+/* Find the namesake of a value of the other version. PAID is the same value as STATUS_PAID or ORDER_PAID, unless both
+ * versions have that name too. NULL = there is none. */
 static const struct message_enum_value *enum_values_find_namesake(const struct enum_values *values,
                                                                   const struct enum_values *others,
                                                                   const struct message_enum_value *other)
 {
-    const struct message_enum_value *similar = nullptr;
+    const struct message_enum_value *found = enum_values_find_name(values, other->name);
+    if (found != nullptr) return found;
+
     for (const struct message_enum_value *value = values->items; value < values->items + values->count; value++) {
-        if (names_are_alike(value->name, other->name)) return value;
-        if (names_are_alike(enum_value_stem(values, value), enum_value_stem(others, other))) similar = value;
+        const bool is_similar = names_differ_by_prefix(value->name, other->name) ||
+                                names_are_alike(enum_value_stem(values, value), enum_value_stem(others, other));
+        if (!is_similar || enum_values_find_name(others, value->name) != nullptr) continue;
+
+        if (found == nullptr || value->number == other->number) found = value;
     }
-    return similar;
+    return found;
+}
+
+/* Whether the values that have other names may be the old ones. If no name is left, then the enum itself must have kept
+ * its name and its size. */
+static bool enum_may_rename_values(const struct type_pairs *pairs, const struct field_pair *field,
+                                   const struct enum_values *old, const struct enum_values *new)
+{
+    if (types_are_distinct(pairs, field->old.type, field->new.type)) return false;
+    if (old->count == new->count && !type_is_renamed(field->old.type, field->new.type)) return true;
+
+    /* Nearly every enum has a namesake of an UNSPECIFIED. */
+    for (const struct message_enum_value *value = old->items; value < old->items + old->count; value++) {
+        const bool is_unspecified = names_differ_by_prefix(value->name, slice_of("UNSPECIFIED")) && old->count > 1;
+        if (!is_unspecified && enum_values_find_namesake(new, old, value) != nullptr) return true;
+    }
+    return false;
 }
 
 /* successor  the new value with the old one's number */
@@ -134,8 +200,7 @@ static void field_pair_list_changed_values(struct field_pair *field, const struc
                                            const struct enum_values *new, bool may_be_renamed)
 {
     for (const struct message_enum_value *value = old->items; value < old->items + old->count; value++) {
-        const struct message_enum_value *successor =
-            bsearch(value, new->items, new->count, sizeof *value, enum_values_compare);
+        const struct message_enum_value *successor = enum_values_find_number(new, value->number);
         if (successor != nullptr && enum_value_keeps_meaning(old, new, value, successor, may_be_renamed)) continue;
 
         field->changed_values[field->changed_value_count++] =
@@ -144,18 +209,40 @@ static void field_pair_list_changed_values(struct field_pair *field, const struc
     }
 }
 
+/* Rows may still have a deleted value. */
+static void field_pair_list_reused_values(struct field_pair *field, const struct message_type *old_enum,
+                                          const struct enum_values *new)
+{
+    for (const struct message_enum_value *value = new->items; value < new->items + new->count; value++) {
+        if (!message_enum_reserves_number(old_enum, value->number)) continue;
+
+        field->changed_values[field->changed_value_count++] =
+            (struct changed_value){value->number, slice_of("a deleted value"), value->name};
+        field->suspicions |= SUSPECT_ENUM_VALUE;
+    }
+}
+
+static int changed_values_compare(const void *first, const void *second)
+{
+    return numbers_compare(((const struct changed_value *)first)->number,
+                           ((const struct changed_value *)second)->number);
+}
+
 static void field_pair_compare_enums(struct type_pairs *pairs, struct field_pair *field,
                                      const struct message_type *old_enum)
 {
     struct enum_values old = {0};
     struct enum_values new = {0};
     if (enum_values_load(old_enum, &old) && enum_values_load(&field->new_enum, &new))
-        field->changed_values = calloc(old.count + 1, sizeof *field->changed_values);
+        field->changed_values = calloc(old.count + new.count + 1, sizeof *field->changed_values);
 
-    if (field->changed_values != nullptr)
-        field_pair_list_changed_values(field, &old, &new, !types_are_distinct(pairs, field->old.type, field->new.type));
-    else
+    if (field->changed_values != nullptr) {
+        field_pair_list_changed_values(field, &old, &new, enum_may_rename_values(pairs, field, &old, &new));
+        if (!pairs->is_rollback) field_pair_list_reused_values(field, old_enum, &new);
+        qsort(field->changed_values, field->changed_value_count, sizeof *field->changed_values, changed_values_compare);
+    } else {
         pairs->lacks_memory = true;
+    }
 
     free(new.items);
     free(old.items);
@@ -286,12 +373,11 @@ static void field_pair_compare_types(struct type_pairs *pairs, struct field_pair
         field->suspicions |= SUSPECT_KEYED;
 }
 
-/* Only the new version has the field's number. A rollback, or a reserved name, shows that it is the deleted field
- * itself that comes back. */
+/* Only the new version has the field's number. Only in a rollback is it certain that a deleted field itself comes back. */
 static void field_pair_compare_addition(const struct compared_types *types, struct field_pair *field)
 {
-    const bool is_restored = types->pairs->is_rollback || message_type_reserves_name(&types->old, field->new.name);
-    if (!is_restored && message_type_reserves_number(&types->old, field->number)) field->suspicions |= SUSPECT_RESERVED;
+    if (!types->pairs->is_rollback && message_type_reserves_number(&types->old, field->number))
+        field->suspicions |= SUSPECT_RESERVED;
 
     field->suspicions |= SUSPECT_ADDED;
 }
@@ -349,12 +435,6 @@ struct field_pair *type_pair_find_field(const struct type_pair *pair, uint32_t n
     return nullptr;
 }
 
-static int changed_values_compare(const void *first, const void *second)
-{
-    return numbers_compare(((const struct changed_value *)first)->number,
-                           ((const struct changed_value *)second)->number);
-}
-
 const struct changed_value *field_pair_find_value(const struct field_pair *field, int32_t number)
 {
     const struct changed_value wanted = {.number = number};
@@ -399,6 +479,19 @@ static bool type_pair_load_fields(const struct compared_types *types)
     return true;
 }
 
+/* If neither the type nor any of several fields has kept its name, then this is another type. */
+static bool type_pair_renames_everything(const struct type_pair *pair)
+{
+    size_t renamed_count = 0;
+    for (const struct field_pair *field = pair->fields; field < pair->fields + pair->field_count; field++) {
+        if (field->old.number == 0 || field->new.number == 0) continue;
+        if (names_are_alike(field->old.name, field->new.name)) return false;
+
+        renamed_count++;
+    }
+    return renamed_count > 1 && type_is_renamed(pair->old_name, pair->new_name);
+}
+
 /* Adds the pairs of the nested types, without comparing them yet. */
 static void type_pair_compare(struct type_pairs *pairs, struct type_pair *pair)
 {
@@ -418,13 +511,13 @@ static void type_pair_compare(struct type_pairs *pairs, struct type_pair *pair)
     if ((was_typed && !message_type_find(old_set, pair->old_name, &types.old)) ||
         !message_type_find(new_set, pair->new_name, &types.new)) {
         /* The well-known types never change, so descriptors may leave them out. */
-        struct slice name = pair->new_name;
-        pair->is_undescribed = !slice_equals(pair->old_name, name) || !slice_take(&name, WELL_KNOWN_PACKAGE);
+        pair->is_undescribed = !slice_equals(pair->old_name, pair->new_name) || !type_is_well_known(pair->new_name);
         pair->has_suspects = pair->is_undescribed;
         return;
     }
 
     pairs->lacks_memory |= !type_pair_load_fields(&types);
+    types.are_distinct |= type_pair_renames_everything(pair);
     for (size_t i = 0; i < pair->field_count; i++) field_pair_compare(&types, &pair->fields[i]);
 
     /* The old version may have kept fields that it does not know either. */

@@ -35,10 +35,14 @@ void map_close(struct map *map);
 /* The value for host->map. */
 struct lockstep_map *map_interface(struct map *map);
 
-/* From now on, add XXH3 of each key that is put into the author's keyspace to this set. NULL ends that. Other puts pay
- * nothing for this. */
-struct hash_set;
-void map_record_puts(struct map *map, struct hash_set *keys);
+/* Is told before each put or deletion in the author's keyspace. The `at` of old_value is NULL if the key is absent. */
+struct map_observer {
+    void (*on_write)(void *context, struct lockstep_bytes key, struct lockstep_bytes old_value);
+    void *context;
+};
+
+/* An observer of all zeros ends this. Without an observer, writes pay nothing. */
+void map_observe(struct map *map, struct map_observer observer);
 
 struct lsm_totals map_all_totals(const struct map *map);
 

@@ -23,7 +23,7 @@ struct map {
     struct layers_change *changes;
     size_t change_count, change_capacity;
 
-    struct hash_set *put_keys; /* see map_record_puts() */
+    struct map_observer observer;
 
     bool has_failed; /* `layers` may no longer be searched */
     bool has_tables;

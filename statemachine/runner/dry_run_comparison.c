@@ -2,7 +2,7 @@
 /* dry_run_comparison.c - the runner's part in comparing two versions (statemachine/comparison/README.md).
  *
  * The runner of the active version writes its declarations into its channel, and the node copies them into that of the
- * candidate. The candidate's runner then examines its rows in steps, and publishes the findings.
+ * candidate. The candidate's runner watches its convert(), then examines its rows in steps, and publishes the findings.
  *
  * Thread: the state machine thread. Owns: runner->comparing. */
 #include <stdlib.h>
@@ -11,33 +11,44 @@
 #include "statemachine/comparison/index_plan.h"
 #include "statemachine/runner/internal.h"
 
+struct usage_reply {
+    struct lockstep_replies interface; /* must be first: the runtime gets a pointer to this member */
+    struct pb_usage usage;
+};
+
+static void usage_reply_take(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t,
+                             const void *bytes, size_t count)
+{
+    struct usage_reply *reply = (struct usage_reply *)(void *)replies;
+    if (outcome == LOCKSTEP_OK) (void)pb_read(slice_of_bytes(bytes, count), &reply->usage);
+}
+
 /* All zero if the runtime does not answer. */
 static struct pb_usage runner_read_usage(struct runner *runner)
 {
-    const struct reply reply =
-        runner_ask(runner, &(struct query_record){.kind = KIND_GET_USAGE}, (const uint8_t *)"", 0);
-    struct pb_usage usage = {0};
-    if (reply.error == 0 && reply.code == 0) (void)pb_read(slice_of_bytes(reply.body, reply.body_bytes), &usage);
-    return usage;
+    struct usage_reply reply = {
+        .interface = {.size = sizeof reply.interface, .answer = usage_reply_take, .client = ""}};
+    if (runner->runtime->kind == RUNTIME_MANAGED)
+        (void)runner->runtime->answer(runner->machine, KIND_GET_USAGE, (const uint8_t *)"", 0, &reply.interface);
+    return reply.usage;
 }
 
-static void runner_describe_version(struct runner *runner, struct declarations *ret)
+static void runner_describe_version(const struct runner *runner, struct declarations *ret)
 {
     static const struct lockstep_managed no_definition;
     const struct lockstep_managed *definition = runtime_definition(&runner->table, RUNTIME_MANAGED);
-
-    runner_enter(runner, CALL_RESTORE);
     declarations_describe(definition != nullptr ? definition : &no_definition, runner->env.drops_nested_fields, ret);
-    runner_enter(runner, CALL_NONE);
-
-    ret->usage_bytes = runner_read_usage(runner).bytes;
 }
 
 void runner_publish_declarations(struct runner *runner)
 {
     if (!runner->board->declarations_wanted || (runner->board->flags & RUNNER_DECLARED) != 0) return;
 
+    runner_enter(runner, CALL_RESTORE);
     runner_describe_version(runner, runner->channel.declarations);
+    runner->channel.declarations->usage_bytes = runner_read_usage(runner).bytes;
+    runner_enter(runner, CALL_NONE);
+
     if (!runner->stopped) board_flag(runner, RUNNER_DECLARED);
 }
 
@@ -49,19 +60,30 @@ static bool runner_begin_comparison(struct runner *runner)
     if (comparing->own == nullptr) return false;
 
     runner_describe_version(runner, comparing->own);
-    const struct pb_usage usage = runner_read_usage(runner);
-    comparing->quota_bytes = usage.quota;
-    comparing->versions = (struct compared_versions){
-        .old = runner->channel.declarations,
-        .new = comparing->own,
-        .is_rollback = runner->setup.is_rollback,
-        .map = map_interface(runner->map),
-        .converted = &comparing->converted,
-        .pending_work = usage.timers + usage.jobs + usage.failed_jobs + usage.dead_letters + usage.waiting_messages,
-    };
+    comparing->versions = (struct compared_versions){.old = runner->channel.declarations,
+                                                     .new = comparing->own,
+                                                     .is_rollback = runner->setup.is_rollback,
+                                                     .map = map_interface(runner->map)};
 
     comparing->comparison = comparison_open(&comparing->versions);
     return comparing->comparison != nullptr;
+}
+
+static void runner_on_converted_key(void *comparison, struct lockstep_bytes key, struct lockstep_bytes old_value)
+{
+    comparison_note_write(comparison, key, old_value);
+}
+
+int runner_restore_observed(struct runner *runner, struct lockstep_reader *reader)
+{
+    if (!runner->board->has_predecessor || runner->map == nullptr)
+        return runner->table.restore(runner->machine, reader);
+    if (!runner_begin_comparison(runner)) return LOCKSTEP_ENOMEM;
+
+    map_observe(runner->map, (struct map_observer){runner_on_converted_key, runner->comparing.comparison});
+    const int rc = runner->table.restore(runner->machine, reader);
+    map_observe(runner->map, (struct map_observer){0});
+    return rc;
 }
 
 static bool runner_awaits_forecast(const struct runner *runner)
@@ -73,13 +95,18 @@ static bool runner_awaits_forecast(const struct runner *runner)
 static void runner_report_comparison(struct runner *runner)
 {
     struct runner_comparing *comparing = &runner->comparing;
+    const struct pb_usage usage = runner_read_usage(runner);
     const struct index_outlook outlook = {
-        .quota_bytes = comparing->quota_bytes,
+        .usage_bytes = usage.bytes,
+        .quota_bytes = usage.quota,
         .is_old_runtime = !LOCKSTEP_HAS(runner->runtime, forecast_indexes),
         .forecast = runner_awaits_forecast(runner) ? runner->runtime->forecast_indexes(runner->machine) : nullptr,
     };
 
-    comparison_report(comparing->comparison, runner->channel.findings);
+    const uint64_t work_count =
+        usage.timers + usage.jobs + usage.failed_jobs + usage.dead_letters + usage.waiting_messages;
+    *runner->channel.findings = (struct findings){0};
+    comparison_report(comparing->comparison, work_count, runner->channel.findings);
 
     /* The sizes of the kit's states mean nothing. */
     if (runner->setup.is_examined) index_plan_report(&comparing->versions, &outlook, runner->channel.findings);
@@ -91,14 +118,10 @@ bool runner_compare_versions(struct runner *runner)
     struct runner_comparing *comparing = &runner->comparing;
     if (!runner->board->has_predecessor || (runner->board->flags & RUNNER_COMPARED) != 0) return false;
 
+    /* The new version is not managed, and has accepted the state all the same. */
     if (comparing->comparison == nullptr) {
         *runner->channel.findings = (struct findings){0};
-        if (runner->map == nullptr) {
-            board_flag(runner, RUNNER_COMPARED);
-        } else if (!runner_begin_comparison(runner)) {
-            runner->board->out_of_memory = true;
-            runner_stop(runner, CAUSE_PROCESS, LOCKSTEP_ENOMEM, "out of memory for comparing the versions");
-        }
+        board_flag(runner, RUNNER_COMPARED);
         return true;
     }
 
@@ -116,6 +139,5 @@ bool runner_compare_versions(struct runner *runner)
 void runner_comparison_close(struct runner *runner)
 {
     comparison_close(runner->comparing.comparison);
-    hash_set_close(&runner->comparing.converted);
     free(runner->comparing.own);
 }

@@ -130,11 +130,9 @@ struct runner_tables {
 
 /* The progress of runner_compare_versions(). */
 struct runner_comparing {
-    struct hash_set converted;
     struct declarations *own;
     struct compared_versions versions;
     struct comparison *comparison; /* NULL = it has not begun */
-    uint64_t quota_bytes;
 };
 
 /* The progress of runner_count_rows(). */
@@ -495,6 +493,9 @@ bool runner_examine_state(struct runner *runner);
 /* dry_run_comparison.c; for the state machine thread */
 /* Fill channel.declarations, if the node has asked for them. */
 void runner_publish_declarations(struct runner *runner);
+
+/* Call the state machine's restore(). If the node has given declarations, begin the comparison before that. */
+int runner_restore_observed(struct runner *runner, struct lockstep_reader *reader);
 
 /* Do a step of the comparison, if there is one, and return whether any may remain. */
 bool runner_compare_versions(struct runner *runner);

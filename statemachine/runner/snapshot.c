@@ -847,12 +847,7 @@ static bool read_machine(struct runner *runner, struct source *source)
 {
     if (!section_open(source, SECTION_MACHINE)) return false;
 
-    /* A comparison of the versions must know which rows convert() has written. */
-    const bool records_puts = runner->map != NULL && (runner->setup.is_examined || runner->setup.checks_work);
-    if (records_puts) map_record_puts(runner->map, &runner->comparing.converted);
-    int rc = runner->table.restore(runner->machine, &source->interface);
-    if (records_puts) map_record_puts(runner->map, NULL);
-
+    const int rc = runner_restore_observed(runner, &source->interface);
     if (source->error == 0 && rc != 0) {
         runner_stop(runner, CAUSE_RETURNED, rc, source->why);
         source->error = LOCKSTEP_ECORRUPT;

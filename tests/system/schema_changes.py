@@ -78,7 +78,8 @@ HARMLESS = [
     Change("the type in an Any gains a field", ANY, ANY.replace("1; }", "1; string note = 2; }"), GIFT),
     Change("a changed default is unused", "optional int32 a = 1 [default = 1];", "optional int32 a = 1 [default = 2];",
            "a: 5", syntax="proto2", unlike_buf=FITS),
-    Change("a deleted field comes back", 'reserved 1; reserved "a";', "string a = 1;", b"\x0a\x01x", unlike_buf=FITS),
+    Change("an enum value is renamed beside a similar one", "S s = 1; | enum S { NEW = 0; PAID = 1; NOT_PAID = 2; }",
+           "S s = 1; | enum S { NEW = 0; SETTLED = 1; NOT_PAID = 2; LOST = 3; }", "s: PAID"),
 ]
 
 HARMFUL = [
@@ -156,7 +157,20 @@ HARMFUL = [
            unlike_buf=HISTORY),
     Change("an old number comes back narrower", "", "uint32 a = 1;", b"\x08\x80\x80\x80\x80\x10", "are not uint32",
            unlike_buf=HISTORY),
-    Change("a reserved number is reused", "reserved 1;", "int32 b = 1;", b"\x08\x05", "reuses the reserved number 1"),
+    Change("a reserved number and name are reused", 'reserved 1; reserved "a";', "sint32 a = 1;", b"\x08\x05",
+           "whose number 1 was reserved"),
+    Change("a reserved enum value is reused", STATUS.replace("1; }", "1; reserved 2; }"), CANCELLED, b"\x08\x02",
+           "reads a deleted value as CANCELLED", back="loses the value CANCELLED"),
+    Change("only some enum values get a prefix", STATUS,
+           "Status s = 1; | enum Status { UNSPECIFIED = 0; ORDER_PLACED = 1; ORDER_PAID = 2; }", "s: PAID",
+           "reads PAID as ORDER_PLACED", back="reads ORDER_PLACED as PAID", unlike_buf=NAMES),
+    Change("an enum is rewritten", STATUS, "Status s = 1; | enum Status { NONE = 0; OPEN = 1; CLOSED = 2; }", "s: PAID",
+           "reads PAID as OPEN", back="reads OPEN as PAID", unlike_buf=NAMES),
+    Change("an enum is replaced", STATUS, "Role s = 1; | enum Role { ADMIN = 0; GUEST = 1; }", "s: PAID",
+           "reads PAID as GUEST", back="reads GUEST as PAID"),
+    Change("a flag becomes an enum", "bool s = 1;", STATUS, "s: true", "from bool to t.Status"),
+    Change("a time becomes a date", "google.protobuf.Timestamp a = 1;", "D a = 1; | message D { int64 year = 1; }",
+           "a { seconds: 1 }", "seconds is read as year", back="year is read as seconds"),
 ]
 # fmt: on
 

@@ -147,15 +147,18 @@ class Rows(PlanCase):
         words = shlex.split(plan.splitlines()[-1])
         self.assertEqual(words[1:5] + words[-2:], ["machine", "upgrade", new.path, "--force", "--confirm", "system"])
 
-    def test_only_the_rows_that_convert_has_not_written_need_confirmation(self):
-        old, new = self.version(), self.version('-DCONVERTED="a"', text="int64 name = 1;")
+    def test_a_row_needs_no_confirmation_if_convert_has_changed_the_affected_value(self):
+        old = self.version()
+        copying = self.version('-DCONVERTED="a"', text="int64 name = 1;")
+        converting = self.version('-DCONVERTED="a"', r'-DNEW_ROW="\10\5"', text="int64 name = 1;")
         self.start(old)
         self.put(old, 'name: "ada"', "a")
         self.put(old, 'name: "bob"', "b")
-        self.assertIn("would misread 1 row (row/b)", self.upgrade(new, code=5))
+        self.assertIn("would misread 1 row (row/b)", self.upgrade(converting, code=5))
 
         self.put(old, "", "b")
-        self.assertIn("make sure that convert() has handled this in 1 row (row/a)", self.upgrade(new))
+        self.assertIn("would misread 1 row (row/a)", self.upgrade(copying, code=5))
+        self.assertIn("make sure that convert() has handled this in 1 row (row/a)", self.upgrade(converting))
 
     def test_a_table_may_disappear_only_in_a_rollback(self):
         old, renamed = self.version('-DINDEX_NAME="name"'), self.version('-DTABLE="other"', '-DINDEX_NAME="name"')
@@ -181,6 +184,15 @@ class Rows(PlanCase):
         self.put(new, 'note: "kept"', "a")
         self.put(new, 'inner { note: "lost" }', "b")
         self.assertIn("would lose data of 1 row (row/b): t.Row.note is unknown", self.upgrade(old, code=5))
+
+    def test_rows_that_a_rolled_back_version_has_left_are_mentioned(self):
+        old = Version(self.built('-DTABLE="other"'), "", package="other")
+        first, second = self.version(), self.version(text="bytes name = 1;")
+        self.start(old)
+        self.upgrade(first)
+        self.put(first, 'name: "ada"')
+        self.upgrade(old)
+        self.assertIn("the table row has 1 row already, whose meaning was not compared", self.upgrade(second))
 
     def test_the_plan_says_what_was_not_compared(self):
         text = "google.protobuf.Any a = 1; | message Reminder { %s cents = 1; }"
@@ -225,6 +237,7 @@ class Indexes(PlanCase):
 
         plan = self.upgrade(indexed, code=5)
         self.assertIn("exceeds its quota of 1.0 MiB, so all commands that add data will be rejected", plan)
+        self.assertRegex(self.upgrade(indexed, "--force", code=5), "(?s)exceeds its quota.*row.name takes roughly")
         self.lockstep("propose", "put a")
         self.upgrade(indexed, "--confirm", "system")
 

@@ -27,11 +27,12 @@ struct child_plan {
 
     bool runs_candidate; /* in a dry run: run this file in place of the version that the log names */
     struct version_id candidate;
-    bool checks_work;         /* the candidate checks pending work and all rows (BG5) */
-    bool is_examined;         /* the child may warn the operator, and count its rows */
-    bool is_rollback;         /* the candidate is the active version, which tries the way back */
-    struct log_point end;     /* in a dry run: stop here; index 0 = nowhere */
-    log_position answer_from; /* earlier commands get no answer; UINT64_MAX = all */
+    bool checks_work;          /* the candidate checks pending work and all rows (BG5) */
+    bool is_examined;          /* the child may warn the operator, and count its rows */
+    bool compares_with_parent; /* the parent has published its declarations, and the candidate gets them */
+    bool is_rollback;          /* the candidate is the active version, which tries the way back */
+    struct log_point end;      /* in a dry run: stop here; index 0 = nowhere */
+    log_position answer_from;  /* earlier commands get no answer; UINT64_MAX = all */
 
     log_position suspects_first, suspects_last; /* the commands among which the previous process failed */
     raft_index suspect_index; /* a snapshot before this entry spares the next start a replay; 0 = none */
@@ -85,7 +86,6 @@ struct child {
     uint64_t writer_stuck_ns;     /* for how long snapshot_write() has written nothing */
     uint64_t paused_ns;           /* for how long the runner has been paused for a snapshot, and has written nothing */
     bool has_shown_service;       /* machine.c has read this machine's table */
-    bool has_predecessor;         /* dry_run_plan.c has given this candidate the active version's declarations */
     bool writes_history;          /* events.c has begun to take this machine's records */
 
     /* The child has ended if fault.cause is not 0. Answers that the runner has published can still be read. */

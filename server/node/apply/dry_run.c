@@ -133,7 +133,8 @@ static void dry_run_fail_active(struct apply *apply, const char *why)
 
 static bool dry_run_has_work_to_check(const struct apply *apply)
 {
-    return apply->dry_run->scope.checks_work && node_record(apply)->active.runtime.format != 0;
+    const struct dry_run_scope scope = apply->dry_run->scope;
+    return (scope.checks_work || scope.examines) && node_record(apply)->active.runtime.format != 0;
 }
 
 static bool dry_run_may_use_live_state(const struct apply *apply)
@@ -262,11 +263,12 @@ static void dry_run_start_from_original(struct apply *apply)
     if (!child_runs(t->original)) return;
 
     if (t->original->status.applied_index == 0) node_child_close(apply, &t->original);
-    if (t->original != NULL && !dry_run_control_is_over(apply)) return;
+    if (t->original != NULL && (!dry_run_control_is_over(apply) || !dry_run_plan_get_declarations(t->original))) return;
 
     dry_run_open_candidate(apply,
                            (struct child_plan){.source = t->original != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
                                                .parent = t->original,
+                                               .compares_with_parent = t->original != NULL,
                                                .is_dry_run = true});
 }
 
@@ -379,8 +381,6 @@ static bool dry_run_has_compared(struct apply *apply)
         const struct lockstep_hash before = t->original->status.state_hash, after = t->candidate->status.state_hash;
         t->changes_state = before.low != after.low || before.high != after.high || !t->original->status.has_state_hash;
     }
-
-    if (is_comparable && !dry_run_plan_hand_over(t->original, t->candidate)) return false;
 
     if (is_comparable && t->changes_state) {
         details->is_counting = !dry_run_plan_add_losses(details, t->original, t->candidate);

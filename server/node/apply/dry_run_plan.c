@@ -23,15 +23,9 @@ static bool dry_run_child_delivers(struct child *child, _Atomic uint32_t *reques
     return (child->channel.board->flags & answer) != 0;
 }
 
-bool dry_run_plan_hand_over(struct child *original, struct child *candidate)
+bool dry_run_plan_get_declarations(struct child *original)
 {
-    if (candidate->has_predecessor) return true;
-    if (!dry_run_child_delivers(original, &original->channel.board->declarations_wanted, RUNNER_DECLARED)) return false;
-
-    declarations_copy(candidate->channel.declarations, original->channel.declarations);
-    candidate->has_predecessor = true;
-    (void)dry_run_child_delivers(candidate, &candidate->channel.board->has_predecessor, RUNNER_COMPARED);
-    return true;
+    return dry_run_child_delivers(original, &original->channel.board->declarations_wanted, RUNNER_DECLARED);
 }
 
 bool dry_run_plan_add_losses(struct dry_run_details *details, struct child *original, struct child *candidate)
@@ -57,7 +51,7 @@ bool dry_run_plan_add_losses(struct dry_run_details *details, struct child *orig
 
 bool dry_run_plan_add_findings(struct dry_run_details *details, const struct child *candidate)
 {
-    if (!candidate->has_predecessor) return true;
+    if (!candidate->plan.compares_with_parent) return true;
     if ((candidate->channel.board->flags & RUNNER_COMPARED) == 0) return false;
 
     const struct findings *findings = candidate->channel.findings;

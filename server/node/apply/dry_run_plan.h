@@ -13,8 +13,8 @@
 
 /* Repeat each of these until it returns true. */
 
-/* Give the candidate the original's declarations, with which it begins to compare the versions. */
-bool dry_run_plan_hand_over(struct child *original, struct child *candidate);
+/* Let the original publish its declarations, for a candidate with compares_with_parent. */
+bool dry_run_plan_get_declarations(struct child *original);
 
 /* Add the tables that have fewer rows in the candidate. */
 bool dry_run_plan_add_losses(struct dry_run_details *details, struct child *original, struct child *candidate);

@@ -7,8 +7,8 @@
  *   timer          sets a timer that never fires
  *   clear          deletes all rows, and that timer
  *
- * -DINDEX_NAME='"NAME"' adds an index of the rows' bytes, and -DUNIQUE=true makes it unique. With -DCONVERTED='"ID"', this is
- * version 2, whose convert() rewrites that row. */
+ * -DINDEX_NAME='"NAME"' adds an index of the rows' bytes, and -DUNIQUE=true makes it unique.
+ * With -DCONVERTED='"ID"', this is version 2, whose convert() copies that row, or replaces it by the bytes of -DNEW_ROW. */
 #include <stdlib.h>
 
 #include "lockstep/table.h"
@@ -97,8 +97,12 @@ static int rows_on_timer(struct lockstep_state *state, struct lockstep_bytes nam
 static int rows_convert(struct lockstep_state *state, const char *from_version)
 {
     struct lockstep_bytes row;
-    if (strcmp(from_version, "1") == 0 && lockstep_table_get(state, &rows, lockstep_text(CONVERTED), &row))
-        lockstep_table_put(state, &rows, lockstep_text(CONVERTED), row, NULL);
+    if (strcmp(from_version, "1") != 0 || !lockstep_table_get(state, &rows, lockstep_text(CONVERTED), &row)) return 0;
+
+#ifdef NEW_ROW
+    row = lockstep_text(NEW_ROW);
+#endif
+    lockstep_table_put(state, &rows, lockstep_text(CONVERTED), row, NULL);
     return 0;
 }
 

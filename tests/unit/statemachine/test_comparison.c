@@ -68,9 +68,8 @@ TEST_FIXTURE(versions_open, nullptr);
 static unsigned versions_compare(void)
 {
     struct lockstep_map map = {.next = rows_next, .count = rows_count, .totals = rows_totals, .commit = rows_commit};
-    const struct hash_set converted = {0};
-    struct comparison *comparison = comparison_open(&(struct compared_versions){
-        &old_version, &new_version, .map = &map, .converted = &converted, .pending_work = 1});
+    struct comparison *comparison =
+        comparison_open(&(struct compared_versions){&old_version, &new_version, .map = &map});
     ck_assert_ptr_nonnull(comparison);
 
     unsigned steps = 0;
@@ -78,7 +77,7 @@ static unsigned versions_compare(void)
     while (comparison_step(comparison)) steps++;
 
     findings = (struct findings){0};
-    comparison_report(comparison, &findings);
+    comparison_report(comparison, 1, &findings);
     comparison_close(comparison);
     return steps;
 }

@@ -15,7 +15,6 @@ enum {
     TYPE_ENUM = 4,
     TYPE_OPTIONS = 7,
     TYPE_RESERVED_RANGE = 9,
-    TYPE_RESERVED_NAME = 10,
     RANGE_START = 1,
     RANGE_END = 2,
     OPTIONS_MAP_ENTRY = 7,
@@ -28,6 +27,7 @@ enum {
     LABEL_REQUIRED = 2,
     LABEL_REPEATED = 3,
     ENUM_VALUE = 2,
+    ENUM_RESERVED_RANGE = 4,
     VALUE_NUMBER = 2,
 };
 
@@ -110,11 +110,15 @@ bool message_type_reserves_number(const struct message_type *type, uint32_t numb
     return false;
 }
 
-bool message_type_reserves_name(const struct message_type *type, struct slice name)
+/* Unlike those of a message, these ranges include their end. */
+bool message_enum_reserves_number(const struct message_type *type, int32_t number)
 {
     struct lockstep_wire wire = lockstep_wire_of(type->descriptor.data, type->descriptor.size);
-    for (struct lockstep_wire_field item; message_next(&wire, TYPE_RESERVED_NAME, &item);)
-        if (slice_equals(message_bytes(item), name)) return true;
+    for (struct lockstep_wire_field item; message_next(&wire, ENUM_RESERVED_RANGE, &item);) {
+        const int32_t first = (int32_t)message_last(message_bytes(item), RANGE_START).value;
+        const int32_t last = (int32_t)message_last(message_bytes(item), RANGE_END).value;
+        if (number >= first && number <= last) return true;
+    }
     return false;
 }
 

@@ -71,7 +71,7 @@ static inline struct slice message_bytes(struct lockstep_wire_field field)
 bool message_type_find(struct slice descriptors, struct slice name, struct message_type *ret);
 bool message_type_is_map_entry(const struct message_type *type);
 bool message_type_reserves_number(const struct message_type *type, uint32_t number);
-bool message_type_reserves_name(const struct message_type *type, struct slice name);
+bool message_enum_reserves_number(const struct message_type *type, int32_t number);
 bool message_field_find(const struct message_type *type, uint32_t number, struct message_field *ret);
 
 /* Advance to the type's next field, or return false. `wire` begins as a reader of type->descriptor. */

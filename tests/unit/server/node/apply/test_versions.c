@@ -101,21 +101,6 @@ TEST(pause_above_the_limit_needs_confirmation)
     expect_healthy(CLUSTER_V2);
 }
 
-TEST(rollback_does_not_stop_for_its_pause_but_the_next_upgrade_does)
-{
-    begin_with((struct cluster_options){.convert_ns = 2500 * CLUSTER_MS});
-    expect_done(upgrade(CLUSTER_V2));
-
-    struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V1);
-    request.pause_ms_max = 2000;
-    expect_done(operate(leader, request));
-    expect_healthy(CLUSTER_V1);
-
-    request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
-    request.pause_ms_max = 2000;
-    expect_refusal(operate(leader, request), "pauses all commands");
-}
-
 /* The cluster's snapshots are spooled, and each takes 3 s. */
 static struct node_machine_request begin_with_slow_snapshots(uint32_t pause_ms_max)
 {
@@ -133,6 +118,21 @@ static int operate_patiently(struct node_machine_request request)
     int rc = LOCKSTEP_ETIMEDOUT;
     for (unsigned i = 0; i < 10 && rc == LOCKSTEP_ETIMEDOUT; i++) rc = operate(leader, request);
     return rc;
+}
+
+TEST(rollback_does_not_stop_for_its_pause_but_the_next_upgrade_does)
+{
+    begin_with((struct cluster_options){.nodes = 1, .convert_ns = 2500 * CLUSTER_MS});
+    expect_done(operate_patiently(request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2)));
+
+    struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V1);
+    request.pause_ms_max = 2000;
+    expect_done(operate_patiently(request));
+    expect_healthy(CLUSTER_V1);
+
+    request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
+    request.pause_ms_max = 2000;
+    expect_refusal(operate_patiently(request), "pauses all commands");
 }
 
 TEST(dry_run_replays_the_log_instead_of_risking_a_pause_of_unknown_length)
