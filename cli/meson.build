@@ -78,6 +78,7 @@ lib_cli = static_library(
   'client/propose.c',
   'client/query.c',
   'client/sql_script.c',
+  'client/sql_traits.c',
   'client/tail.c',
   'client/watch.c',
   'state/ask.c',

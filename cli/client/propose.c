@@ -184,7 +184,7 @@ struct lines {
     bool stopped;                              /* send no more lines */
     int exit_code, input_code;                 /* for the results of the lines; for a failure of the reader */
     uint64_t sent, answered, applied, refused; /* counts of commands */
-    uint64_t reported;                         /* the number of the line that was answered last */
+    uint64_t reported;                         /* the lines of the replies so far, including blank ones */
     uint64_t unnamed;                          /* the first of the failed lines since the last applied line; 0 = none */
     uint64_t heard_ns;                         /* time of the last answer or send */
     bool shows_progress;
@@ -227,7 +227,7 @@ static void lines_show_progress(struct lines *lines)
 /* Report the result of the next line. Results arrive in input order. */
 static void line_ended(struct lines *lines, uint64_t line, const struct lockstep_result *result)
 {
-    /* Repeat blank lines, so that a reply has the same line number as its command. */
+    /* Repeat blank lines, so that a reply has the same line number as its command where possible. */
     while (++lines->reported < line)
         if (!lines->cli->json) fputc('\n', stdout);
 
@@ -279,6 +279,7 @@ static void line_ended(struct lines *lines, uint64_t line, const struct lockstep
     if (lines->cli->json) return;
     if (result->code == 0) {
         print_reply(lines->cli, result);
+        for (size_t i = 0; i < result->reply_bytes; i++) lines->reported += ((const char *)result->reply)[i] == '\n';
         return;
     }
     if (code == EXIT_UNKNOWN)
@@ -286,6 +287,7 @@ static void line_ended(struct lines *lines, uint64_t line, const struct lockstep
     else
         printf("refused %d: ", result->code);
     show_reply(stdout, lines->cli->terminal, result->reply, result->reply_bytes);
+    if (lines->is_sql) printf(" (line %" PRIu64 ")", line);
     fputc('\n', stdout);
 }
 
@@ -564,7 +566,8 @@ const struct command command_propose = {
                "If you redirect the replies to a file, the terminal shows the progress.\n"
                "With --whole, all of standard input is one command. That is the default for the state machine 'sql', "
                "so that a script is one transaction. To load more rows than fit in a command, pass --lines. Each "
-               "statement, up to its semicolon, is then a command, and so is everything from BEGIN to COMMIT.\n"
+               "statement, up to its semicolon, is then a command, and so is everything from BEGIN to COMMIT. "
+               "Sending stops before a statement with a syntax error.\n"
                "The input is UTF-8, with or without a byte order mark, and with LF or CRLF. Blank lines are skipped. "
                "Sending stops before a line that is not text, or that is longer than 2 MiB. With --binary, every "
                "line is sent unchanged, and with --binary --whole every byte.\n"

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* sql_script.h - joins the lines of an SQL script into commands that are safe to run alone, for `propose --lines`.
  *
- * A command ends at the end of a line, outside any statement and any transaction. Foreign keys are turned on again for
- * each command, so it does not end while the script has turned them off, either. Thread: main. */
+ * A command ends at the end of a line, outside any statement and any transaction. Each command gets a new connection,
+ * so it does not end while the script has changed a setting or has a temporary table, either. The script fails before
+ * a statement that does not parse, or that would miss something of an earlier command's connection. Thread: main. */
 #ifndef LOCKSTEP_CLI_CLIENT_SQL_SCRIPT_H
 #define LOCKSTEP_CLI_CLIENT_SQL_SCRIPT_H
 
@@ -12,7 +13,7 @@
 
 struct sql_script {
     uint64_t first_line; /* of the command that was taken last, or that is unfinished */
-    char why[256];       /* after a failure, "problem; advice"; else "" */
+    char why[384];       /* after a failure, "problem; advice"; else "" */
 
     /* The other members are private. */
     struct sqlite3 *parser;
@@ -24,7 +25,13 @@ struct sql_script {
     uint64_t begin_count;
     uint64_t savepoint_count; /* of those that have the name of the outermost one */
     char *savepoint;
-    bool ignores_foreign_keys;
+    unsigned settings;      /* a bit for each pragma that does not have its default */
+    unsigned counters;      /* enum sql_counter: those that have been set */
+    bool has_temporary;     /* then the command ends with the input */
+    bool ends_with_control; /* the last statement is a PRAGMA or a BEGIN */
+
+    unsigned lost_settings; /* those that an earlier command has left changed */
+    uint64_t last_line;     /* that has been read */
 };
 
 /* Returns false, with the reason in script->why. The caller closes the script in any case. */

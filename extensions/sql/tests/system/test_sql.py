@@ -388,7 +388,7 @@ class InACluster(SqlCase):
             for _ in range(inserts):
                 statement = random_statement(self.random)
                 request = f"BEGIN; {statement}; COMMIT;"  # after a rejection, a bare DROP TABLE would stop the client
-                print(insert, "SELEC;" if statement.startswith("SELECT") else request, sep="\n", file=client.stdin)
+                print(insert, "SELECT x;" if statement.startswith("SELECT") else request, sep="\n", file=client.stdin)
             client.stdin.flush()
 
             victim.kill()

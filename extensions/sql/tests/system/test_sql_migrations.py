@@ -106,6 +106,8 @@ class Scripts(SqlCase):
         self.assertIn("nothing from line 2 on was sent", load("SELECT 1;\nDELETE FROM purchase", 5))
         self.assertIn("1 of 1 commands", load(f"SELECT 1;\nBEGIN;\n{delete}".encode() + b"\xe9\nCOMMIT;\n", 2))
         self.assertIn("2 of 2 commands", load(f"BEGIN;\n{delete}DELETE FROM missing;\nCOMMIT;\nSELECT 1;\n", 5))
+        load(f"CREATE TEMP TABLE kept AS SELECT * FROM purchase;\n{delete}INSERT INTO purchase SELECT * FROM kept;\n")
+        self.assertRegex(load("VALUES(1),\n(2);\n\nDELETE FROM missing;\n", 5), r"\A1\n2\n\nrefused 1: .* \(line 4\)\n")
         load("PRAGMA foreign_keys = OFF;\nDELETE FROM customer;\n")
 
         # A dump may be too large for a command, for a line or for a message, or use what only an import supports.
