@@ -88,6 +88,7 @@ lib_statemachine = static_library(
   'runner/session_replies.c',
   'runner/session_state.c',
   'runner/sessions.c',
+  'runner/shared_mappings.c',
   'runner/snapshot.c',
   'runner/snapshot_fork.c',
   'runner/spool.c',

@@ -141,6 +141,7 @@ enum runner_flag {
     RUNNER_FORK_KILLED = 1 << 19,   /* with RUNNER_FORK_FAILED: by a signal from outside */
     RUNNER_DECLARED = 1 << 20,      /* channel.declarations has those of this version */
     RUNNER_COMPARED = 1 << 21,      /* channel.findings is complete */
+    RUNNER_SHARES_MEMORY = 1 << 22, /* with RUNNER_FORKS: snapshots are spooled instead; `shared_mapping` is set */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
@@ -203,6 +204,7 @@ struct channel_board {
     _Atomic uint64_t unreadable_count, unreadable_hash; /* the fields of struct unreadable_rows */
     char check_warning[384];
     char fork_failure[192];
+    char shared_mapping[96];
     char restore_warning[384], restore_risk[384]; /* from lockstep_reader.warn(); set before RUNNER_STARTED */
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX];

@@ -24,7 +24,7 @@
 
 #include "base/clock.h"
 #include "statemachine/runner/crash.h"
-#include "statemachine/runner/spool.h"
+#include "statemachine/runner/shared_mappings.h"
 
 enum {
     UNMEASURED_NS = 1000000, /* most queries end within this time, and so cause no system call */
@@ -227,33 +227,12 @@ static bool process_line_shows_own_threads(const char *line)
     return strncmp(line, label, strlen(label)) == 0 && strtol(line + strlen(label), NULL, 10) <= RUNNER_THREADS;
 }
 
-/* For /proc/self/maps. The channel to the node or to the kit holds no state. An anonymous mapping counts even while it
- * is read-only, because a state machine may protect its arena between commands. */
-static bool process_line_is_shared_memory(const char *line)
-{
-    const char *permissions = line + strcspn(line, " "); /* " rwxs" */
-    if (strlen(permissions) < strlen(" rwxs") || permissions[4] != 's') return false;
-
-    const bool may_change = permissions[2] == 'w' || strstr(line, " /dev/zero") != NULL;
-    return may_change && strstr(line, "/memfd:lockstep-") == NULL;
-}
-
-/* The runner's own shared mappings are those of channels and spools, which no fork inherits. */
-static bool reader_process_shares_memory(void *context, unsigned channel_count)
-{
-    (void)context;
-    const long own_count = channel_count + spools_hold();
-    const long shared_count = process_file_count_lines("/proc/self/maps", process_line_is_shared_memory);
-    spools_release();
-
-    return shared_count != own_count;
-}
-
 /* A fork lacks the plugin's other threads, for which a command might wait. And what it writes into the plugin's shared
  * mappings would change the real state. */
 static bool reader_process_is_isolated(void *context, unsigned channel_count)
 {
-    if (reader_process_shares_memory(context, channel_count)) return false;
+    (void)context;
+    if (shared_mappings_find(channel_count, &(struct mapping_name){})) return false;
     return process_file_count_lines("/proc/self/status", process_line_shows_own_threads) == 1;
 }
 
@@ -278,8 +257,7 @@ void reader_processes_open(struct reader_processes *readers, uint64_t timeout_ns
     *readers = (struct reader_processes){
         .ops = {readers, reader_process_should_defer, reader_process_start, reader_process_has_ended,
                 reader_process_on_resume, reader_process_abandon, reader_process_is_isolated,
-                .shares_memory = reader_process_shares_memory, .fork_snapshot = reader_process_fork_snapshot,
-                .set_alarm = reader_process_set_alarm},
+                .fork_snapshot = reader_process_fork_snapshot, .set_alarm = reader_process_set_alarm},
         .timeout_ns = timeout_ns,
         .slice_ns = READER_SLICE_NS_MIN,
         .oom_score_fd = open("/proc/self/oom_score_adj", O_RDWR | O_CLOEXEC),

@@ -44,9 +44,6 @@ struct reader_ops {
 
     /* The rest is only for runner_env.snapshot_forks, which also uses `exit`, and has_ended() on the writer thread. */
 
-    /* Whether the state machine may have memory that a fork would share. channel_count: as for is_isolated(). */
-    bool (*shares_memory)(void *context, unsigned channel_count);
-
     /* Fork for a snapshot. Returns like start(), and 0 in the fork, which reports a crash on this board. */
     int (*fork_snapshot)(void *context, struct channel_board *board);
 

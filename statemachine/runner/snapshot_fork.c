@@ -25,6 +25,7 @@
 #include "base/copy.h"
 #include "base/text.h"
 #include "statemachine/runner/internal.h"
+#include "statemachine/runner/shared_mappings.h"
 
 enum {
     FORK_CHUNK_BYTES = 64 << 10, /* the capacity of a pipe */
@@ -106,16 +107,25 @@ static bool snapshot_fork_is_used(const struct runner *runner)
     return runner->table.snapshot_in_fork != 0 && runner->env.snapshot_forks != NULL && !runner->setup.is_dry_run;
 }
 
-static bool snapshot_fork_would_tear(const struct runner *runner)
+/* Whether the state machine has shared memory now. The node learns the answer, and the mapping's name. */
+static bool snapshot_fork_check_sharing(struct runner *runner)
 {
-    const struct reader_ops *ops = runner->env.snapshot_forks;
-    return ops->shares_memory(ops->context, runner_readers_count_channels(runner));
+    struct channel_board *board = runner->board;
+    struct mapping_name name;
+    if (!shared_mappings_find(runner_readers_count_channels(runner), &name)) {
+        board->flags &= ~(uint32_t)RUNNER_SHARES_MEMORY;
+        return false;
+    }
+
+    text_format(board->shared_mapping, sizeof board->shared_mapping, "%s", name.text);
+    board->flags |= RUNNER_SHARES_MEMORY | RUNNER_SPOOLS;
+    return true;
 }
 
-unsigned snapshot_fork_flags(const struct runner *runner)
+unsigned snapshot_fork_flags(struct runner *runner)
 {
     if (!snapshot_fork_is_used(runner)) return RUNNER_SPOOLS;
-    return snapshot_fork_would_tear(runner) ? RUNNER_FORKS | RUNNER_SPOOLS : RUNNER_FORKS;
+    return snapshot_fork_check_sharing(runner) ? RUNNER_FORKS | RUNNER_SPOOLS : RUNNER_FORKS;
 }
 
 /* Show the node why the last fork has failed. The text stays until a fork succeeds.
@@ -175,9 +185,9 @@ bool snapshot_fork_start(struct runner *runner)
     struct snapshot_fork *fork = &runner->fork;
     if (!snapshot_fork_is_used(runner)) return false;
 
-    if (snapshot_fork_would_tear(runner)) {
-        runner_log(runner, "commands wait for this snapshot, because a fork does not freeze MAP_SHARED memory");
-        runner->board->flags |= RUNNER_SPOOLS;
+    if (snapshot_fork_check_sharing(runner)) {
+        runner_log(runner, "commands wait for this snapshot, because a fork does not freeze MAP_SHARED memory: %s",
+                   runner->board->shared_mapping);
         return false;
     }
 

@@ -15,7 +15,7 @@ struct snapshot_fork {
 };
 
 /* RUNNER_FORKS and RUNNER_SPOOLS, for a state machine without snapshot_begin() that has just started. */
-unsigned snapshot_fork_flags(const struct runner *runner);
+unsigned snapshot_fork_flags(struct runner *runner);
 
 /* Freeze the state in a fork. false = there is none, and the caller must spool this snapshot.
  * Thread: the state machine's. */

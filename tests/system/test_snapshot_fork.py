@@ -2,6 +2,7 @@
 """Snapshots of a plain state machine in a fork, on a real node and in the kit. The state machine is records.c."""
 
 import contextlib
+import mmap
 import os
 import signal
 import subprocess
@@ -76,9 +77,14 @@ class Forks(MachineCase):
 
     def test_commands_wait_for_the_snapshot_of_a_state_in_shared_memory(self):
         self.start("-DSHARED")
+        mapping = f"MAP_SHARED memory: {mmap.PAGESIZE >> 10} KiB of anonymous memory"
+        self.wait_warning(self.node, f"every snapshot blocks commands, because the state machine has {mapping}")
+
         self.assertEqual(self.snapshot_after(b"x"), "place")
-        self.assertIn("MAP_SHARED", self.node.tail(1000))
-        self.assertFalse(self.node.warnings())
+        self.assertIn(f"a fork does not freeze {mapping}", self.node.tail(1000))
+
+        self.lockstep("machine", "upgrade", self.plugin(2))
+        self.wait(lambda: not self.node.warnings())
 
     def test_a_crash_costs_one_snapshot(self):
         self.start()

@@ -4,6 +4,7 @@
  * The state is a static counter of commands. A query is a word; see counter_query(). Unless a test uses the real time
  * slice, each query is interrupted at its first poll. */
 #include <errno.h>
+#include <fcntl.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,6 +16,7 @@
 #include "proto/api/pb.h"
 #include "statemachine/runner/internal.h"
 #include "statemachine/runner/reader_process.h"
+#include "statemachine/runner/shared_mappings.h"
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
 
@@ -774,14 +776,27 @@ TEST(a_spooled_snapshot_neither_ends_isolation_nor_hides_shared_memory) /* H16 *
 
 TEST(shared_memory_is_found_even_while_it_is_read_only)
 {
+    struct mapping_name name;
     unsigned mapping_count = 0;
-    while (ops.shares_memory(ops.context, mapping_count)) ck_assert_uint_lt(mapping_count++, 16);
+    while (shared_mappings_find(mapping_count, &name)) ck_assert_uint_lt(mapping_count++, 16);
 
     void *arena = mmap(NULL, 1, PROT_READ, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    ck_assert(ops.shares_memory(ops.context, mapping_count));
-
+    ck_assert(shared_mappings_find(mapping_count, &name));
     ck_assert_int_eq(munmap(arena, 1), 0);
-    ck_assert(!ops.shares_memory(ops.context, mapping_count));
+
+    const int memory = memfd_create("arena", MFD_CLOEXEC);
+    arena = mmap(NULL, 64 << 10, PROT_NONE, MAP_SHARED, memory, 0);
+    ck_assert_int_eq(close(memory), 0);
+    ck_assert(shared_mappings_find(mapping_count, &name));
+    ck_assert_str_eq(name.text, "64 KiB of /memfd:arena (deleted)");
+    ck_assert_int_eq(munmap(arena, 64 << 10), 0);
+
+    /* No command can change a file that was opened for reading, such as the log. */
+    const int file = open("/proc/self/exe", O_RDONLY | O_CLOEXEC);
+    arena = mmap(NULL, 1, PROT_READ, MAP_SHARED, file, 0);
+    ck_assert_int_eq(close(file), 0);
+    ck_assert(!shared_mappings_find(mapping_count, &name));
+    ck_assert_int_eq(munmap(arena, 1), 0);
 }
 
 TEST(a_process_with_further_threads_is_not_isolated) /* H16 */
