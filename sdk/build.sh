@@ -311,6 +311,10 @@ list_cxx_runtime_arguments() {
     prints_a_path c++ $flags -print-file-name=libstdc++.a || return 0
     echo -static-libstdc++ -lgcc -Wl,--gc-sections
 
+    # That copy and the one that libprotobuf loads must have the same exception state (cxx_exceptions.c).
+    echo -Wl,--undefined=lockstep_cxx_exceptions -ldl
+    printf -- '-Wl,--wrap=__cxa_%s\n' get_globals get_globals_fast allocate_exception free_exception
+
     # libstdc++ now defines these symbols, or uses them itself. `machine check` must still see the state machine's uses.
     hidden='secure_getenv|fputs|fwrite|fprintf|_ZSt4cout|_ZSt4cerr|_ZNSt13random_device.*'
     { nm -u "$work"/*.o && xargs -r nm -u <"$work/archives"; } 2>/dev/null |

@@ -252,6 +252,7 @@ HOMES = {
         "tests/support/tsan_close.c",
         "tests/bench/baton.c",
         "tests/bench/slow_disk.c",
+        "statemachine/runtime/cxx_exceptions.c",
     ],
     "elf.h": [
         "statemachine/runner/elf_file.c",

@@ -101,8 +101,8 @@ static const struct {
     {"typescript", "globalThis.lockstep = ", "clock_gettime fwrite __fprintf_chk", "*", NULL, NULL, NULL},
     {"libstdc++", LIBSTDCXX_MARK, "secure_getenv fputs fwrite fprintf",
      "_ZSt* _ZNS[tsb]* _ZZSt* _ZZNSt* _ZZNKSt* _Z*N9__gnu_cxx* _Z*N10__cxxabiv1* _Z*N14__gnu_internal*", NULL, NULL,
-     "atexit_thread.* cxx11-ios_failure.* eh_alloc.* eh_globals.* floating_from_chars.* future.* ios_errcat.* locale.* "
-     "locale_init.* new_handler.* system_error.*"},
+     "atexit_thread.* cxx11-ios_failure.* cxx_exceptions.c eh_alloc.* eh_globals.* floating_from_chars.* future.* "
+     "ios_errcat.* locale.* locale_init.* new_handler.* system_error.*"},
 };
 enum { RUNTIMES = sizeof runtimes / sizeof runtimes[0] };
 
@@ -190,9 +190,8 @@ static void lint_add_libraries(struct lint *lint, const struct version_file *fil
     }
 }
 
-/* Two copies of libstdc++ have their own error categories and counts of uncaught exceptions. libprotobuf's interface
- * uses neither, and that library also exports some templates of the standard library. A sanitizer supplies the
- * operators new and delete. */
+/* Two copies of libstdc++ have their own error categories. libprotobuf's interface uses none, and that library also
+ * exports some templates of the standard library. A sanitizer supplies the operators new and delete. */
 static void lint_add_cxx_import(struct lint *lint, const char *symbol)
 {
     static const char harmless[] =

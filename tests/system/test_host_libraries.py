@@ -32,6 +32,55 @@ static int apply(lockstep_state *state, lockstep_bytes command)
 LOCKSTEP_MANAGED("notes", "1", .apply = apply);
 """
 
+# libprotobuf throws with the shared libstdc++, and the plugin catches with its own.
+GUARDED = """#include <exception>
+#include <utility>
+#include <sys/resource.h>
+#include <google/protobuf/stubs/logging.h>
+#include <google/protobuf/stubs/strutil.h>
+#include <lockstep/state.h>
+struct Guard {
+    lockstep_state *state;
+    ~Guard() { lockstep_printf(state, "unwinding %d, ", std::uncaught_exceptions()); }
+};
+static void fail() { GOOGLE_LOG(FATAL) << "failed"; }
+
+// Without any free memory, the exception comes from the shared library's emergency pool.
+static void exhaust_memory()
+{
+    const std::string text(100, 'x');
+    rlimit limit;
+    getrlimit(RLIMIT_DATA, &limit);
+    const rlimit nothing = {1, limit.rlim_max};
+    setrlimit(RLIMIT_DATA, &nothing);
+    void *blocks = nullptr;
+    for (size_t bytes = 1024; bytes >= sizeof blocks; bytes -= sizeof blocks)
+        while (void *block = malloc(bytes)) blocks = new (block) void *(blocks);
+
+    std::exception_ptr error;
+    try { google::protobuf::CEscape(text); } catch (...) { error = std::current_exception(); }
+    while (blocks != nullptr) free(std::exchange(blocks, *static_cast<void **>(blocks)));
+    setrlimit(RLIMIT_DATA, &limit);
+    std::rethrow_exception(error);
+}
+
+static int apply(lockstep_state *state, lockstep_bytes command)
+{
+    const std::string text(static_cast<const char *>(command.at), command.count);
+    if (text == "throw") fail();
+    if (text == "crash") []() noexcept { fail(); }();
+    try {
+        Guard guard{state};
+        try { text == "memory" ? exhaust_memory() : fail(); } catch (...) {
+            if (text == "pointer") std::rethrow_exception(std::current_exception());
+            throw;
+        }
+    } catch (const std::exception &error) { lockstep_printf(state, "%s, ", error.what()); }
+    return lockstep_printf(state, "then %d", std::uncaught_exceptions() + !!std::current_exception());
+}
+LOCKSTEP_MANAGED("guarded", "1", .apply = apply);
+"""
+
 
 class StockHostCase(ToolchainCase):
     def setUp(self):
@@ -74,6 +123,26 @@ class CompilerRuntime(StockHostCase):
                 self.assertEqual(re.search(r" at \S*?([\w.]+:\d+)", crashed)[1], "notes.cpp:8", crashed)
 
         self.assertNotIn(b"libsupc++/", (self.root / "notes.so").read_bytes(), "the library's debug information")
+
+    def test_a_plugin_and_libprotobuf_have_one_exception_state(self):
+        self.write("guarded.cpp", GUARDED)
+        self.shell(f"""c++ -c -fPIC -fvisibility=hidden -I{settings.SOURCE}/sdk/include guarded.cpp
+            c++ guarded.o {LINK_BY_PKG_CONFIG} -lprotobuf -o by-pkg-config.so
+            lockstep machine build guarded.cpp --flags '-O0 -lprotobuf'""")
+
+        for plugin in ("guarded.so", "by-pkg-config.so"):
+            with self.subTest(plugin):
+                replies = self.on_host(f"printf '%s\\n' rethrow pointer memory | lockstep machine run {plugin}")
+                self.assertEqual(
+                    re.findall("unwinding 1, (.*), then 0", replies), ["failed", "failed", "std::bad_alloc"]
+                )
+                self.assertEqual(self.diagnostics(plugin), {})
+
+        thrown = self.on_host("echo throw | lockstep machine run guarded.so || true")
+        self.assertRegex(thrown, r"(?s)FatalException: failed.* at \S*guarded.cpp:11")
+
+        crashed = self.on_host("echo crash | lockstep machine run guarded.so", 1)
+        self.assertIn("after throwing an instance of 'google::protobuf::FatalException'", crashed)
 
     def test_the_check_still_finds_what_the_author_uses(self):
         body = """std::cout << std::random_device()() << std::ifstream("file").get() << ++calls;
