@@ -6,6 +6,7 @@ import { json } from 'node:stream/consumers';
 import { Client, Invalid, OutcomeUnknown, Refused, Unavailable } from 'lockstep-client';
 
 const BODY_BYTES_MAX = 1000;
+const HEARTBEAT_MS = 2000;
 const VISITORS_MAX = 100; // of one browser
 
 const endpoints = (process.env.LOCKSTEP_ENDPOINTS ?? '127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403').split(',');
@@ -43,6 +44,10 @@ async function sendEvents(response, visitors) {
   // Waiting for each write lets a slow browser slow down the watch, instead of filling this process's memory.
   const send = (event, data) =>
     new Promise((sent) => response.write(`event: ${event}\ndata: ${toJson(data)}\n\n`, sent));
+
+  // The browser tells a quiet stream from a dead one by these events.
+  const heartbeat = setInterval(send, HEARTBEAT_MS, 'heartbeat', null);
+  response.on('close', () => clearInterval(heartbeat));
 
   // A visitor's name gives access to the cart, so other browsers must not learn it.
   const sendSeat = ({ key, phase, record: { cents, token, visitor } }) =>

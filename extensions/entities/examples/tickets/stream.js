@@ -2,31 +2,48 @@
 // A shared worker that passes one stream of events to all tabs of a browser. Over HTTP/1.1, a browser opens at most six
 // connections to a host. With a stream for each tab, six tabs would leave none for a payment.
 const RECONNECT_MS = 1000;
+const SILENCE_MS_MAX = 7000; // the server sends a heartbeat every 2 s
 
 /** @type {Map<MessagePort, string>} the visitor of each tab */
 const tabs = new Map();
 /** @type {EventSource | undefined} */
 let events;
+/** @type {ReturnType<typeof setTimeout> | undefined} while a stream is open, its deadline; else the next attempt */
+let timer;
 
 /** @param {{ type: string, data?: string }} event */
 function tellTabs({ type, data }) {
   for (const tab of tabs.keys()) tab.postMessage({ type, data: data && JSON.parse(data) });
 }
 
+// EventSource would reconnect by itself, but gives up after an error status, such as the 502 of a proxy.
+function reconnect() {
+  events?.close();
+  tellTabs({ type: 'error' });
+
+  clearTimeout(timer);
+  timer = setTimeout(openStream, RECONNECT_MS);
+}
+
+// A connection can die without being closed, such as when a phone changes its network.
+function expectSignOfLife() {
+  clearTimeout(timer);
+  timer = setTimeout(reconnect, SILENCE_MS_MAX);
+}
+
 // A new stream begins with the current state, so this also brings all tabs up to date.
 function openStream() {
   const query = new URLSearchParams([...new Set(tabs.values())].map((visitor) => ['visitor', visitor]));
-  const stream = new EventSource(`events?${query}`);
   events?.close();
-  events = stream;
+  events = new EventSource(`events?${query}`);
+  expectSignOfLife();
 
-  for (const type of ['seat', 'cart', 'error']) stream.addEventListener(type, tellTabs);
-
-  // EventSource would reconnect by itself, but gives up after an error status, such as the 502 of a proxy.
-  stream.onerror = () => {
-    stream.close();
-    setTimeout(() => events === stream && openStream(), RECONNECT_MS);
-  };
+  events.onerror = reconnect;
+  events.addEventListener('heartbeat', expectSignOfLife);
+  for (const type of ['seat', 'cart']) {
+    events.addEventListener(type, tellTabs);
+    events.addEventListener(type, expectSignOfLife);
+  }
 }
 
 // A tab sends its visitor to get the current state, and null when it closes.

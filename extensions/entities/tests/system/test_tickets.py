@@ -5,22 +5,19 @@ At full length, leaves screenshots in build/screenshots.
 """
 
 import contextlib
-import itertools
 import json
 import os
 import pathlib
 import re
 import signal
-import socket
 import subprocess
-import threading
 import urllib.error
-import urllib.parse
 import urllib.request
 from concurrent import futures
 
 from harness import node, ports, process, settings
 from harness.browser import Browser
+from harness.browser_network import BrowserNetwork
 from harness.case import Case, main
 from harness.cluster import STEADY_SECONDS
 from harness.waiting import until
@@ -28,50 +25,6 @@ from harness.waiting import until
 SCREENSHOTS = settings.BUILD / "screenshots"
 SEATS = [f"{row}{number}" for row in "ABCDE" for number in range(1, 13)]
 LAST = "C7"
-
-
-class Network:
-    """Stands between the browser and the shop, and drops what it is told to drop."""
-
-    def __init__(self, url):
-        self.listener = socket.create_server(("127.0.0.1", 0))
-        self.url = f"http://127.0.0.1:{self.listener.getsockname()[1]}/"
-        self.shop = ("127.0.0.1", urllib.parse.urlsplit(url).port)
-        self.connections, self.blocked = [], ()
-        threading.Thread(target=self._accept, daemon=True).start()
-
-    def _accept(self):
-        with contextlib.suppress(OSError):
-            while True:
-                ends = (self.listener.accept()[0], socket.create_connection(self.shop))
-                self.connections.append(ends)
-                for source, target in (ends, ends[::-1]):
-                    threading.Thread(target=self._pass_on, args=(source, target), daemon=True).start()
-
-    def _pass_on(self, source, target):
-        with contextlib.suppress(OSError):
-            while (data := source.recv(65536)) and not data.startswith(self.blocked):
-                target.sendall(data)
-        self._hang_up(source, target)
-
-    def _hang_up(self, *ends):
-        for end in ends:
-            with contextlib.suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
-
-    def drop(self, *blocked):
-        """Drop all connections. Until restore(), also drop those that carry something with one of these beginnings."""
-        self.blocked = blocked
-        for ends in list(self.connections):
-            self._hang_up(*ends)
-
-    def restore(self):
-        self.blocked = ()
-
-    def close(self):
-        for end in (self.listener, *itertools.chain(*self.connections)):
-            with end:
-                self._hang_up(end)
 
 
 class Tickets(Case):
@@ -288,22 +241,28 @@ class Tickets(Case):
         network.restore()
         self.see("#pay", "Pay €153.00")
 
-    def pay_twice_without_a_stream(self, network):
+    def pay_without_a_stream(self, network):
         network.drop(b"GET /events")
         self.see("#offline:not([hidden])", "Reconnecting")
-        for note in ("Thank you", "^Your cart has changed.$"):
-            self.browser.do("activate", "#pay")
-            self.see("#note", note)
-        network.restore()
+        self.browser.do("activate", "#pay")
         self.see("#note.good", "Thank you")
+        self.see("#cart[hidden] #pay", "Pay €0.00")
+        network.restore()
+        self.see("#tickets", "^A1 ")
+        self.see("#note.good", "Thank you")
+
+    def reserve_while_the_stream_is_silent(self, network):
+        network.silence_streams()
+        self.reserve("C3")
+        self.see("#cart:not([hidden]) #pay", "Pay €64.00")
 
     def test_the_bank_charges_what_the_page_has_shown_while_connections_drop(self):
         stock = "".join(
             f'ticket/{seat} stock {{"cents":{cents},"hold_seconds":3600}}\n'
-            for seat, cents in (("C1", 6400), ("C2", 6400), ("A1", 8900))
+            for seat, cents in (("C1", 6400), ("C2", 6400), ("C3", 6400), ("A1", 8900))
         )  # a slow host loses no reservation
         self.lockstep("propose", "-", stdin=stock.encode())
-        network = self.enterContext(contextlib.closing(Network(self.url)))
+        network = self.enterContext(contextlib.closing(BrowserNetwork(self.url)))
 
         for tab in range(7):  # more tabs than a browser has connections to one host
             self.be(tab)
@@ -312,14 +271,15 @@ class Tickets(Case):
 
         self.pay_while_all_responses_are_lost(network)
         self.pay_for_an_outdated_cart(network)
-        self.pay_twice_without_a_stream(network)
+        self.pay_without_a_stream(network)
+        self.reserve_while_the_stream_is_silent(network)
 
         amounts, payments = zip(*self.charges())
         self.assertEqual(amounts, ("€64.00", "€153.00"))
         self.see("#receipt", payments[-1])
 
         self.be(0)
-        self.see("#left", "^57 of 60 ")
+        self.see("#left", "^56 of 60 ")
         self.assertEqual(self.browser.do("texts", "#seats .mine"), [])
 
     def test_one_of_two_visitors_gets_the_last_ticket_while_the_leader_is_killed(self):

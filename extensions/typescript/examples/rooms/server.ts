@@ -9,6 +9,7 @@ import { Client, Invalid, Machine, Refused } from 'lockstep-client';
 import type * as Rooms from './rooms.js';
 
 const BODY_BYTES_MAX = 1000;
+const HEARTBEAT_MS = 2000;
 
 const rooms = new Machine<typeof Rooms>(new Client());
 const page = readFileSync(new URL('page.html', import.meta.url));
@@ -45,6 +46,10 @@ async function sendEvents(response: ServerResponse) {
   // Waiting for each write lets a slow browser slow down the watch, instead of filling this process's memory.
   const send = (event: string, data: unknown) =>
     new Promise((sent) => response.write(`event: ${event}\ndata: ${JSON.stringify(data)}\n\n`, sent));
+
+  // The browser tells a quiet stream from a dead one by these events.
+  const heartbeat = setInterval(send, HEARTBEAT_MS, 'heartbeat', null);
+  response.on('close', () => clearInterval(heartbeat));
 
   // Open the watch before the query, so that no change is missed in between.
   const changes = await rooms.watch('bookings', { signal: disconnected.signal });

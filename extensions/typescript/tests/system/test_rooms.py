@@ -5,6 +5,7 @@ At full length, leaves screenshots in build/screenshots.
 """
 
 import collections
+import contextlib
 import datetime
 import itertools
 import json
@@ -22,6 +23,7 @@ from concurrent import futures
 
 from harness import ports, process, settings, typescript
 from harness.browser import Browser
+from harness.browser_network import BrowserNetwork
 from harness.case import Case, main, say
 from harness.waiting import until
 
@@ -145,9 +147,14 @@ class Rooms(Case):
         for hour in range(10, 20):
             series = {"room": "Maple", "user": "eve", "from": f"2098-01-06T{hour}:00Z", "minutes": 60, "weeks": 52}
             self.assertEqual(self.post(series)[0], 200)
-        browser.do("open", self.url)
+        network = self.enterContext(contextlib.closing(BrowserNetwork(self.url)))
+        browser.do("open", network.url)
         see("#Oak b", r"^ada \| bob \| ada$")
         self.assertEqual(len(browser.do("texts", "#Maple li")), 520)
+
+        network.silence_streams()
+        self.assertEqual(self.post({**series, "room": "Willow", "weeks": 1})[0], 200)
+        see("#Willow b", "^eve$")
 
     def book_in_a_crowd(self, now):
         """Returns the acknowledged bookings. Those of this week have begun, so their reminders are due at once."""
