@@ -11,23 +11,58 @@
 
 #define ADDRESS_CHARACTERS "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.:[]-"
 
+/* Where calls of a method may count in another row, because they were rejected or expired without its name. */
+struct unknown_counts {
+    bool rejected, expired;
+};
+
+static struct unknown_counts machine_calls_find_unknown(const Lockstep__V1__Calls *calls,
+                                                        const Lockstep__V1__MethodCalls *method)
+{
+    struct unknown_counts unknown = {};
+
+    /* lockstep knows a call by these names. Any other one is given only when the call runs. */
+    if (method->name[0] == '/' || strcmp(method->name, "apply") == 0 || strcmp(method->name, "query") == 0)
+        return unknown;
+
+    for (size_t i = 0; i < calls->n_methods; i++) {
+        const Lockstep__V1__MethodCalls *other = calls->methods[i];
+        if (strcmp(other->kind, method->kind) != 0) continue;
+
+        unknown.rejected |= other->rejected_by_node > 0;
+        unknown.expired |= other->expired > 0;
+    }
+    return unknown;
+}
+
+static void machine_calls_count_cell(struct table *table, uint64_t count, bool has_unknown_part)
+{
+    if (has_unknown_part && count == 0)
+        table_cell(table, "?");
+    else
+        table_cell(table, "%s%s", show_count(count), has_unknown_part ? "+?" : "");
+}
+
 static void machine_calls_print_methods(const Lockstep__V1__Calls *calls)
 {
     static struct table table;
     const size_t shown = MIN(calls->n_methods, TABLE_ROWS_MAX - 1);
+    bool has_unknown = false;
 
     table_begin(&table, "METHOD|KIND|OK|REJECTED|EXPIRED|FAULTED|MEAN|TOTAL");
     for (size_t i = 0; i < shown; i++) {
         const Lockstep__V1__MethodCalls *method = calls->methods[i];
         const uint64_t count = method->ok + method->rejected - method->rejected_by_node + method->faulted;
         const uint64_t spent_ns = method->spent_us * 1000;
+        const struct unknown_counts unknown = machine_calls_find_unknown(calls, method);
+        has_unknown |= unknown.rejected || unknown.expired;
 
         table_row(&table);
         table_cell(&table, "%s", method->name);
         table_cell(&table, "%s", method->kind);
         table_cell(&table, "%s", show_count(method->ok));
-        table_cell(&table, "%s", show_count(method->rejected));
-        table_cell(&table, "%s", show_count(method->expired));
+        machine_calls_count_cell(&table, method->rejected, unknown.rejected);
+        machine_calls_count_cell(&table, method->expired, unknown.expired);
         table_cell(&table, "%s", show_count(method->faulted));
         table_cell(&table, "%s", show_duration(spent_ns / MAX(count, 1)));
         table_cell(&table, "%s", show_duration(spent_ns));
@@ -35,6 +70,9 @@ static void machine_calls_print_methods(const Lockstep__V1__Calls *calls)
 
     table_print(&table, stdout);
     if (shown < calls->n_methods) printf("and %zu more; -o json lists all\n", calls->n_methods - shown);
+    if (has_unknown)
+        printf("?: A call gets its name when it runs. If lockstep rejects it, or if it expires,\n"
+               "   it counts under apply, query or its gRPC path.\n");
 }
 
 /* Another member may have a later snapshot, so the command names this node. */

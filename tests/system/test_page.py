@@ -424,7 +424,7 @@ class Data(PageCase):
 class Calls(PageCase):
     def test_a_crash_leads_to_its_source_line(self):
         cluster = self.cluster(nodes=1, machine=self.build_source("crash", CRASHING))
-        node = cluster.start().leader()
+        node = cluster.start().ready()
         process.run([settings.PROGRAM, "propose", "x", "--to", node.client_endpoint], settings.timeout(60))
 
         self.open(node)
@@ -432,14 +432,13 @@ class Calls(PageCase):
         self.assertEqual(view.methods["refund command"], "0 0 1")
         self.assertNotIn("lockstep machine replay", view.faults[0])  # a snapshot follows a crash
 
-    def test_the_counts_are_what_clients_were_told(self):
-        cluster = self.cluster(nodes=1, machine=str(SUPPORT / "service_machine_1.so"))
-        node = cluster.start().ready()
+    def overload(self, node, path, body):
+        """Make one call that succeeds, and 80 that fail. Return how many were rejected, and how many have expired."""
 
-        def add(timeout):
+        def call(timeout):
             """Over HTTP, only the node applies the deadline, so its answer always reaches the client."""
             headers = {"content-type": "application/json", "grpc-timeout": timeout}
-            request = urllib.request.Request(f"{page_of(node)}test.v1.Counter/Add", b'{"number":1}', headers)
+            request = urllib.request.Request(page_of(node) + path, body, headers)
             try:
                 with urllib.request.urlopen(request, timeout=settings.timeout(60)) as response:
                     return response.status
@@ -447,22 +446,45 @@ class Calls(PageCase):
                 return error.code
 
         # A state machine that makes no progress is the worst overload.
-        self.assertEqual(add("60S"), 200)
+        self.assertEqual(call("60S"), 200)
         machines = process.machines(node.data)
         for pid in machines:
             os.kill(pid, signal.SIGSTOP)
         with futures.ThreadPoolExecutor(40) as pool:
-            told = collections.Counter(pool.map(add, ["600m"] * 80))
+            told = collections.Counter(pool.map(call, ["600m"] * 80))
         for pid in machines:
             os.kill(pid, signal.SIGCONT)
+
         rejected, expired = told[429] + told[503], told[504]
         self.assertEqual(rejected + expired, 80, told)
+        return rejected, expired
+
+    def test_a_named_row_claims_no_zero_for_calls_that_got_no_name(self):
+        node = self.cluster(nodes=1, machine=self.build_source("post", FAULTING)).start().ready()
+        counts = self.overload(node, "v1/propose", b"ship")
+        unnamed, named = [str(count) for count in counts], ["?" if count else "0" for count in counts]
+
+        self.open(node)
+        view = self.see(lambda view: {"ship command", "apply command"} <= view.methods.keys(), "unnamed")
+        self.assertIn("A call gets its name when it runs", view.text)
+        listing = process.run([settings.PROGRAM, "machine", "calls", "--to", node.client_endpoint])[1]
+        self.assertIn("A call gets its name when it runs", listing)
+
+        for name, expected in (("apply", unnamed), ("ship", named)):
+            row = f"{name} command"
+            self.assertEqual([view.methods[row].split()[1], view.expired[row]], expected)
+            self.assertRegex(listing, rf"{name} +command +\d+ +{' +'.join(map(re.escape, expected))} ")
+
+    def test_the_counts_are_what_clients_were_told(self):
+        cluster = self.cluster(nodes=1, machine=str(SUPPORT / "service_machine_1.so"))
+        node = cluster.start().ready()
+        rejected, expired = self.overload(node, "test.v1.Counter/Add", b'{"number":1}')
 
         def charted():
             history = json.loads(node.get("/status.json?since=0")[1])["history"]
             return sum(history["rejections"]), sum(history["expirations"])
 
-        until(lambda: charted() == (rejected, expired), settings.timeout(30), lambda: f"{charted()}, but {told}")
+        until(lambda: charted() == (rejected, expired), settings.timeout(30), lambda: f"{charted()} are charted")
         self.open(node)
         row = "/test.v1.Counter/Add command"
         view = self.see(lambda view: row in view.methods and re.search("to [1-9]", view.ranges[2]), "overload")

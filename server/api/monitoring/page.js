@@ -436,6 +436,10 @@ function drawApplication() {
 
 // --- calls by method, faults and slow calls ---
 
+const UNNAMED_NOTE =
+  '?: A call gets its name when it runs. ' +
+  'If lockstep rejects it, or if it expires, it counts under apply, query or its gRPC path.';
+
 const callsOf = (method) => (method ? method.ok + method.rejected + method.faulted : 0);
 
 function rateWords(method) {
@@ -447,7 +451,17 @@ function rateWords(method) {
   return rate >= 0 && count(rate.toFixed(rate < 10 ? 1 : 0));
 }
 
-function methodRow(method, totalUs) {
+// lockstep knows a call by its gRPC path, or as `apply` or `query`. Any other name is given only when the call runs.
+const isNamedByMachine = ({ name }) => !name.startsWith('/') && name !== 'apply' && name !== 'query';
+
+// Whether calls of this method may count in another row, because they were rejected or expired without its name.
+const lacksUnnamed = (method, methods, column) =>
+  isNamedByMachine(method) && methods.some((other) => other.kind === method.kind && other[column] > 0);
+
+const lowerBound = (calls) => (calls > 0 ? `${count(calls)}+?` : '?');
+
+function methodRow(method, methods, totalUs) {
+  const countIn = (column, calls) => (lacksUnnamed(method, methods, column) ? lowerBound(calls) : count(calls));
   const { name, kind, ok, rejected, rejected_by_node, expired, faulted, spent_us } = method;
   const runs = callsOf(method) - rejected_by_node;
   const byNode = rejected_by_node > 0 && html('small', {}, `${count(rejected_by_node)} by lockstep`);
@@ -458,8 +472,14 @@ function methodRow(method, totalUs) {
     html('th', { scope: 'row' }, html('b', {}, name), ' ', span('soft', kind)),
     cell('', rateWords(method), 'per second'),
     cell('', count(ok), 'ok'),
-    html('td', { class: rejected === 0 ? 'info' : '' }, count(rejected), span('narrow', ' rejected'), byNode),
-    cell(expired === 0 ? 'info' : 'warn', count(expired), 'expired'),
+    html(
+      'td',
+      { class: rejected === 0 ? 'info' : '' },
+      countIn('rejected_by_node', rejected),
+      span('narrow', ' rejected'),
+      byNode,
+    ),
+    cell(expired === 0 ? 'info' : 'warn', countIn('expired', expired), 'expired'),
     cell(faulted === 0 ? 'info' : 'bad', count(faulted), 'faulted'),
     cell('', runs > 0 && microseconds(spent_us / runs), 'each'),
     html(
@@ -477,11 +497,15 @@ function drawMethods(methods) {
 
   const titles = ['Method', 'Per second', 'OK', 'Rejected', 'Expired', 'Faulted', 'Mean time', 'Share of time'];
   const totalUs = methods.reduce((total, method) => total + method.spent_us, 0);
-  const methodRows = methods.map((method) => methodRow(method, totalUs));
+  const methodRows = methods.map((method) => methodRow(method, methods, totalUs));
+  const hasUnknown = methods.some(
+    (method) => lacksUnnamed(method, methods, 'rejected_by_node') || lacksUnnamed(method, methods, 'expired'),
+  );
   update(
     byId('methods'),
     html('header', {}, html('h2', {}, 'Methods'), span('soft', `Calls on ${overview.node} since it started`)),
     html('div', {}, table(titles, methodRows)),
+    hasUnknown && html('p', { class: 'soft' }, UNNAMED_NOTE),
   );
 }
 
