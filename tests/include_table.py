@@ -152,7 +152,7 @@ FOLDERS = {
     ],
     "extensions/entities/sandbox": ["lockstep/"],
     "extensions/sql/runtime": ["lockstep/", "base/encoding.h", "extensions/common/shared.h"],
-    "extensions/typescript": ["lockstep/", "base/encoding.h", "extensions/common/"],
+    "extensions/typescript": ["lockstep/", "base/encoding.h", "base/hash_set.h", "extensions/common/"],
     "extensions/common": [],
     "extensions/entities/shards": [
         "lockstep/",
@@ -234,7 +234,12 @@ HOMES = {
     ],
     "wmmintrin.h": ["statemachine/runtime/managed/tables/aes.c"],
     "isa-l": ["base/crc32c.c"],
-    "xxhash.h": ["statemachine/", "extensions/entities/runtime/", "storage/lsm/record.c"],
+    "xxhash.h": [
+        "statemachine/",
+        "extensions/entities/runtime/",
+        "extensions/typescript/runtime/engine.c",
+        "storage/lsm/record.c",
+    ],
     "zstd": ["storage/snapshot/compress.c"],
     "quickjs.h": ["extensions/typescript/"],
     "sqlite3.h": [

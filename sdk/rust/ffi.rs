@@ -76,6 +76,7 @@ pub struct lockstep_check {
     pub cursor: lockstep_bytes,
     pub done: u64,
     pub total: u64,
+    pub is_rollback: bool,
 }
 
 #[repr(C)]

@@ -52,6 +52,8 @@ export interface Native {
   volatileReads(): number;
   /** By how many bytes the state may still grow. */
   quotaLeft(): number;
+  /** In a call of the kind 'check': whether no key with this hash was noted earlier in the same check. */
+  noteKey(key: string): boolean;
   /** In a call of the kind 'check': ask for another call, which gets this cursor. */
   continueCheck(cursor: string, done: number, total: number): void;
   /** In a call of the kind 'report': see lockstep_report_backfill(). */

@@ -192,7 +192,7 @@ export function serve(exports: Record<string, any>, host: Host, fingerprints: Re
       case 'tables':
         return browse(tables, first, second, third, fourth === 'reverse');
       case 'check':
-        return checkRows(host, tables, upgrade.tablesToValidate(second), first);
+        return checkRows(host, tables, upgrade.checksFor(second, third === 'rollback'), first);
       case 'report':
         return upgrade.report(host);
       case 'invariant':

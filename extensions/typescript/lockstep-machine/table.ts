@@ -68,6 +68,11 @@ const BY_ID = { ...indexOf([], false), suffix: '' };
 
 type Fields = Record<string, unknown>;
 
+function describeValues({ fields }: Index, row: object): string {
+  const values = fields.map((field) => encode((row as Fields)[field]));
+  return `the same ${fields.join(' and ')}: ${values.join(', ')}`;
+}
+
 /** How to read a range. `checkpoint` is set if the range continues an earlier page of this call. */
 interface Plan extends Bounds {
   sortedBy: string[];
@@ -311,8 +316,8 @@ export class Table<Row extends { id: Id }> extends Part {
     }
   }
 
-  /** @internal Throw if this version cannot use a stored row. Returns about how many bytes backfillRow() would add. */
-  checkRow(backfill: Backfill | undefined, key: string, storedText: string): number {
+  /** @internal Throw if this version cannot use a stored row. `bytes` is about what backfillRow() would add. */
+  checkRow(backfill: Backfill | undefined, key: string, storedText: string): { row: Row; bytes: number } {
     const { row, text, isChecked } = this.#convert(backfill, key, storedText);
     const mismatch = this.schema && !isChecked && findMismatch(this.schema, row);
     if (mismatch)
@@ -322,7 +327,19 @@ export class Table<Row extends { id: Id }> extends Part {
     for (const index of this.indexes)
       if (backfill?.building.includes(this.nameOf(index)))
         bytes += this.#requireEntry(index, row, key).length + key.length + PAIR_OVERHEAD_BYTES;
-    return bytes;
+    return { row, bytes };
+  }
+
+  /** @internal The part of a row's entry that no other row may share; undefined if the row is exempt or has none. */
+  uniqueKeyOf(index: Index, row: Row, key: string): string | undefined {
+    const entry = isExempt(index, row) ? undefined : this.#oldEntryOf(index, row, key);
+    return entry?.slice(0, this.name.length - key.length);
+  }
+
+  /** @internal */
+  describeDuplicate(index: Index, firstId: Id, secondId: Id, row: Row): string {
+    const ids = [firstId, secondId].map((id) => shorten(encode(id)));
+    return `the rows ${ids.join(' and ')} of ${this.name} have ${describeValues(index, row)}`;
   }
 
   /** @internal Variables are reset after each call, so a migration with a counter would give many rows one number. */
@@ -529,10 +546,7 @@ export class Table<Row extends { id: Id }> extends Part {
     const start = this.nameOf(index) + valuesOf(row, index.fields);
     if (this.reader.count(start, `${start}!`, '', false) <= allowed) return undefined;
 
-    if (isExempt(index, row)) return undefined;
-
-    const values = index.fields.map((field) => (row as Fields)[field]);
-    return `the same ${index.fields.join(' and ')}: ${values.map((value) => encode(value)).join(', ')}`;
+    return isExempt(index, row) ? undefined : describeValues(index, row);
   }
 
   /** For a row that is not in the index yet. */
@@ -564,12 +578,11 @@ export class Table<Row extends { id: Id }> extends Part {
 
   /** For a row that is in the index. */
   #verifyUnique(index: Index, row: Row): void {
-    const duplicate = this.#findDuplicate(index, row, 1);
-    if (!duplicate) return;
+    if (!this.#findDuplicate(index, row, 1)) return;
 
     const [first, second] = pairsOf(this.reader, this.nameOf(index) + valuesOf(row, index.fields));
-    const ids = [first!, second!].map(([, key]) => shorten(encode(decodeStored(this.reader.get(key)).id)));
-    refuse(`the rows ${ids.join(' and ')} of ${this.name} have ${duplicate}`);
+    const [firstId, secondId] = [first!, second!].map(([, key]) => decodeStored(this.reader.get(key)).id);
+    refuse(this.describeDuplicate(index, firstId, secondId, row));
   }
 
   // All that can throw comes before the first change, because a handler may catch the error and continue.

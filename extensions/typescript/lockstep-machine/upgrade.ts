@@ -3,6 +3,7 @@
 // file's catalog, and leaves the work on large tables to backfills.
 import { BACKFILL, Backfill, Budget, STEP_SHARE, countOf } from './backfill.js';
 import { native, present, refuse } from './host.js';
+import type { Checks } from './check.js';
 import type { Host } from './host.js';
 import { checked } from './index.js';
 import { RowMigration } from './table.js';
@@ -36,6 +37,9 @@ function indexesOf(table: Table<any>): Record<string, boolean> {
   for (const index of table.indexes) indexes[table.nameOf(index)] ||= index.isUnique;
   return indexes;
 }
+
+const uniqueIndexesOf = ({ tables }: Catalog) =>
+  tables.flatMap(([, indexes]) => Object.keys(indexes).filter((index) => indexes[index]));
 
 export class Upgrade {
   #tables: Table<any>[];
@@ -84,7 +88,7 @@ export class Upgrade {
 
   /**
    * Blocking migrations can use the new indexes, and remove the duplicates that a new unique index would reject.
-   * @returns the argument for tablesToValidate()
+   * @returns the changes, for checksFor()
    */
   convert(host: Host): string {
     const stored = host.get(KEY) ?? refuse('the state was not written by a machine in TypeScript');
@@ -103,20 +107,26 @@ export class Upgrade {
     this.#changeIndexes(host, old);
     for (let number = old.version + 1; number <= version; number++) this.#migrate(host, old, number);
 
-    this.#startBackfills(host);
+    this.#startBackfills(host, old);
     this.#checkNames(host, old);
     this.begin(host);
     return this.#describeChanges(old);
   }
 
   /**
-   * The tables whose rows may not match their schema. Every put() checks the schema, so an unchanged one needs no pass.
+   * What the dry run must look for. Every put() checks the schema, so an unchanged one needs no pass. Duplicates are no
+   * reason to hold up a rollback, nor an upgrade that has inherited them.
    * @param changes from convert(); empty if the catalog has not changed
    */
-  tablesToValidate(changes: string): Table<any>[] {
+  checksFor(changes: string, isRollback: boolean): Checks {
     const fingerprints = new Map(this.#catalog.schemas);
     const isUnchanged = (name: string, at: number) => fingerprints.has(name) && (!changes || changes[at] === UNCHANGED);
-    return this.#tables.filter(({ name, schema }, at) => schema && !isUnchanged(name, at));
+    const isNew = (_: string, at: number) => changes[this.#tables.length + at] === CHANGED;
+
+    return {
+      changedTables: this.#tables.filter(({ name, schema }, at) => schema && !isUnchanged(name, at)),
+      newUniqueIndexes: isRollback ? [] : uniqueIndexesOf(this.#catalog).filter(isNew),
+    };
   }
 
   /** The handler of a backfill's timer. An old dead letter may arrive after the end. */
@@ -131,7 +141,10 @@ export class Upgrade {
       native?.reportBackfill(table, done, done + left, isRunning);
   }
 
-  /** A character for each table. A blocking migration can write any table, and does so without the schema. */
+  /**
+   * A character for each table, and then one for each unique index. A blocking migration can write any table, and does
+   * so without the schema.
+   */
   #describeChanges(old: Catalog): string {
     const hasBlocked = Object.entries(this.#migrations).some(
       ([number, migration]) => Number(number) > old.version && !(migration instanceof RowMigration),
@@ -140,7 +153,11 @@ export class Upgrade {
     const after = new Map(this.#catalog.schemas);
 
     const isUnchanged = (name: string) => !hasBlocked && before.get(name) === after.get(name);
-    return this.#tables.map(({ name }) => (isUnchanged(name) ? UNCHANGED : CHANGED)).join('');
+    const oldUnique = uniqueIndexesOf(old);
+
+    const tables = this.#tables.map(({ name }) => isUnchanged(name));
+    const indexes = uniqueIndexesOf(this.#catalog).map((index) => oldUnique.includes(index));
+    return [...tables, ...indexes].map((isSame) => (isSame ? UNCHANGED : CHANGED)).join('');
   }
 
   #numberMigrations(): void {
@@ -210,13 +227,16 @@ export class Upgrade {
   }
 
   /** Complete the small backfills, the smallest first, and schedule the others, even those that had stopped. */
-  #startBackfills(host: Host): void {
+  #startBackfills(host: Host, old: Catalog): void {
     // A row may begin only while it has as many steps as in the background.
     const spareSteps = (native?.stepsLeft() ?? Infinity) - (1 - STEP_SHARE);
     const budget = new Budget(IMMEDIATE_ROWS_MAX, Math.min(IMMEDIATE_STEPS_MAX, spareSteps));
+    const oldUnique = uniqueIndexesOf(old);
 
     for (const backfill of Backfill.all(host).sort((a, b) => a.left - b.left)) {
-      if (backfill.left <= budget.rows) this.#step(backfill, budget, true);
+      // A duplicate that the previous version already has would reject this upgrade.
+      const mayInheritDuplicates = backfill.unverified.some((index) => oldUnique.includes(index));
+      if (backfill.left <= budget.rows && !mayInheritDuplicates) this.#step(backfill, budget, true);
       else backfill.save();
     }
   }

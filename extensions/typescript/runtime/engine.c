@@ -14,7 +14,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#define XXH_INLINE_ALL
+#include <xxhash.h>
+
 #include "base/encoding.h"
+#include "base/hash_set.h"
 #include "extensions/typescript/script.h"
 
 #define BUNDLE   "bundle"
@@ -46,6 +50,7 @@ static struct {
 
     /* The reply of convert(), which tells the dry run's check what has changed; "" = nothing was converted. */
     char changes[1024];
+    struct hash_set noted_keys; /* of the check that is under way */
 } engine;
 
 /* The state of the current call. */
@@ -355,14 +360,22 @@ void engine_continue_check(struct lockstep_bytes cursor, uint64_t done, uint64_t
     run.check->total = total;
 }
 
+bool engine_note_key(struct lockstep_bytes key)
+{
+    return run.check == nullptr || hash_set_add(&engine.noted_keys, XXH3_64bits(key.at, key.count));
+}
+
 static int engine_check(struct lockstep_state *state, struct lockstep_check *check)
 {
-    const struct call call = {"check", .texts = {check->cursor, lockstep_text(engine.changes)}};
+    const struct lockstep_bytes direction = lockstep_text(check->is_rollback ? "rollback" : "");
+    const struct call call = {"check", .texts = {check->cursor, lockstep_text(engine.changes), direction}};
     check->cursor = lockstep_text("");
 
     run.check = check;
     const int code = engine_call(state, &call);
     run.check = NULL;
+
+    if (code != 0 || check->cursor.count == 0) hash_set_close(&engine.noted_keys);
     return code;
 }
 

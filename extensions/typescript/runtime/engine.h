@@ -40,6 +40,10 @@ extern struct lockstep_page *engine_page;
 /* In a check of the rows: ask for another call, which gets a copy of this cursor. Does nothing in other calls. */
 void engine_continue_check(struct lockstep_bytes cursor, uint64_t done, uint64_t total);
 
+/* In a check of the rows: remember a key's hash until the check ends, and return whether it is new. In other calls,
+ * which must leave no trace (TS1), every key is new. */
+bool engine_note_key(struct lockstep_bytes key);
+
 /* End the call with a fault, from any depth of QuickJS. No script can catch that. */
 _Noreturn void engine_stop(const char *why);
 

@@ -246,6 +246,19 @@ static JSValue host_quota_left(JSContext *js, JSValueConst self, int count, JSVa
     return JS_NewFloat64(js, (double)usage.quota_bytes - (double)usage.bytes);
 }
 
+static JSValue host_note_key(JSContext *js, JSValueConst self, int count, JSValueConst *arguments)
+{
+    struct lockstep_bytes key;
+    (void)self, (void)count;
+    key.at = JS_ToCStringLen(js, &key.count, arguments[0]);
+    if (key.at == nullptr) return JS_EXCEPTION;
+
+    engine_charge(STEPS_OF_THE_MAP + key.count);
+    const bool is_new = engine_note_key(key);
+    JS_FreeCString(js, key.at);
+    return JS_NewBool(js, is_new);
+}
+
 /* The first three arguments of the next two functions. Only short calls use them, so the text is never freed. */
 struct host_progress {
     struct lockstep_bytes text;
@@ -389,6 +402,7 @@ JSValue host_new_object(JSContext *js)
         {"addRow", host_add_row, 2},
         {"volatileReads", host_volatile_reads, 0},
         {"quotaLeft", host_quota_left, 0},
+        {"noteKey", host_note_key, 1},
         {"continueCheck", host_continue_check, 3},
         {"reportBackfill", host_report_backfill, 4},
         {"stop", host_stop, 1},

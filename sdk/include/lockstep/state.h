@@ -115,6 +115,7 @@ struct lockstep_check {
     /* Empty in the first call. Set it to up to 8 KiB for the next call, such as the last key. Empty ends the pass. */
     struct lockstep_bytes cursor;
     uint64_t done, total; /* rows, for the operator. They start at 0, and keep their values between calls */
+    bool is_rollback;     /* the upgrade may be urgent, so reject it only if data would be misread or lost */
 };
 
 /* Collects the keys that commands will use, for `prefetch` in struct lockstep_managed. Valid until the call returns. */

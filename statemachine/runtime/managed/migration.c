@@ -71,8 +71,11 @@ int managed_check_rows(void *machine, struct runtime_check *ret)
     ret->is_complete = managed->definition->check == NULL;
     if (ret->is_complete) return tables_finish_check(managed, ret);
 
-    struct lockstep_check check = {
-        .size = sizeof check, .cursor = {ret->cursor, ret->cursor_bytes}, .done = ret->done, .total = ret->total};
+    struct lockstep_check check = {.size = sizeof check,
+                                   .cursor = {ret->cursor, ret->cursor_bytes},
+                                   .done = ret->done,
+                                   .total = ret->total,
+                                   .is_rollback = managed->tables.is_rollback};
     (void)managed_call_begin(call, NULL, false);
     const int returned = managed_run_author(managed, managed_enter_check, &(struct check_run){managed, &check});
 

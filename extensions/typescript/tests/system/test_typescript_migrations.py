@@ -145,6 +145,22 @@ class TypeScript(Project, MachineCase):
         impure = self.version("table()", "3: rows.migrate((row) => ({ ...row, since: new Date() }))")
         self.assertIn("cannot use the current time", self.upgrade(impure, code=5))
 
+    def test_duplicates_reject_a_new_unique_index_but_neither_a_rollback_nor_a_later_upgrade(self):
+        self.start(nodes=1)
+        for row in ({"id": 9000, "name": "n2500"}, {"id": 9001, "name": "n2600"}, {"id": 9002, "name": "n2600"}):
+            self.put(**row)
+        for number in (1, 2):  # rows that lack the field are exempt
+            self.put(id=number)
+
+        unique = self.version("table().unique('name')").rename(f"{self.directory}/unique.so")
+        reason = 'the rows 2500 and 9000 of rows have the same name: "n2500", and the table has 2 more duplicates'
+        self.assertIn(reason, self.upgrade(unique, code=5))
+
+        self.upgrade(unique, "--force", code=6)
+        self.upgrade(self.version("table().index('name')"))
+        for accepted in (unique, self.version("table().unique('name')", "2() {}")):
+            self.assertIn("the backfill of rows has stopped", self.upgrade(accepted, code=6))
+
     def test_only_a_table_with_a_changed_schema_is_checked_again(self):
         def version(out, limit, other_limit=100, reply=1, migrations=""):
             text = f"""import {{ command, table }} from 'lockstep-machine';

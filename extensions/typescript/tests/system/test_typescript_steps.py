@@ -28,7 +28,8 @@ IMPORTS = {
     "counted": "bcmp memchr memcmp memcpy memmove memset snprintf strchr strcmp strlen strrchr strtod vsnprintf",
     "exact, in constant time": "ceil copysign floor fmax fmin frexp lrint lround rint round scalbn sqrt trunc",
     "for engine.c and heap.c": "abort free longjmp madvise malloc mprotect setjmp sigaction sscanf strsep sysconf",
-    "in code that is never called": "calloc clock_gettime fputc fwrite malloc_usable_size realloc strstr",
+    "for the keys of a dry run": "calloc",
+    "in code that is never called": "clock_gettime fputc fwrite malloc_usable_size realloc strstr",
     "not from the library": "GLOBAL_OFFSET_TABLE_ lockstep_managed_load stack_chk_fail stack_chk_guard",
 }
 
