@@ -5,7 +5,10 @@ LOCKSTEP_COMMANDS sets the size of the bulk load.
 """
 
 import concurrent.futures
+import contextlib
+import http.client
 import importlib.util
+import json
 import os
 import threading
 import time
@@ -124,6 +127,16 @@ class Keys(Case):
 
         repeated = as_operator(b"no such command", refused)
         self.assertEqual((repeated.code, repeated.reply, repeated.is_repeated), (rejection.code, b"", True))
+
+        # Over HTTP both have the same status, so the body tells them apart.
+        node = cluster.nodes[0]
+        for command, key, outcome in ((b"incr n 100", paid, "applied"), (b"no such command", refused, "refused")):
+            with contextlib.closing(http.client.HTTPSConnection(node.client_endpoint, context=operator.ssl())) as web:
+                web.request("POST", "/v1/propose", command, {"Idempotency-Key": key})
+                response = web.getresponse()
+                self.assertEqual((response.status, json.load(response)["outcome"]), (409, outcome))
+        self.assertEqual(response.headers["lockstep-code"], str(rejection.code))
+
         self.assertEqual(as_shop(b"incr n 100", paid).reply, b"100")
         self.assertEqual(as_shop(b"incr n 0").reply, b"100")
 
@@ -174,7 +187,7 @@ class IncompleteIndex(OrdersCase):
         # The build waits for space, so the index stays incomplete for as long as the test needs.
         self.lockstep("propose", "fill 0 5000")
         self.lockstep("state", "quota", "64KiB")
-        self.lockstep("machine", "upgrade", self.version(UNIQUE), "--detach", "--force")
+        self.lockstep("machine", "upgrade", self.version(UNIQUE), "--detach", "--force", "--confirm", "system")
 
         with self.assertRaises(grpc.RpcError) as caught:
             propose(sign_up, metadata=[("idempotency-key", "sign-up")], timeout=settings.timeout(30))

@@ -369,6 +369,9 @@ const char *call_unserved_text(const struct api *api, struct slice path);
 /* The message for LOCKSTEP_EREPLIED. */
 #define CALL_REPLY_EVICTED "the command was applied, once; its reply is no longer kept, or belongs to another client"
 
+/* The same if the state machine has rejected the first copy. */
+#define CALL_REJECTION_EVICTED "the first copy was rejected; its text is no longer kept, or belongs to another client"
+
 /* Whether the reply stands for a rejection of the call's key whose text is gone, or belongs to another client. If so,
  * *ret is that rejection without a text. */
 bool call_recall_rejection(const struct call *call, const struct reply *reply, struct reply *ret);

@@ -14,8 +14,9 @@ const char *key_error_text(const struct api *api, int error, char scratch[API_ER
                "state, and check this client's clock";
 
     snprintf(scratch, API_ERROR_TEXT_BYTES_MAX,
-             "this client has used its share of idempotency keys, which are kept for %s; send fewer, or send dated "
-             "keys (lockstep-MILLISECONDS-RANDOM), or have an operator check `lockstep status`",
+             "this client has used its share of idempotency keys, which are kept for %s; send fewer, or dated keys "
+             "(lockstep-MILLISECONDS-RANDOM; a RANDOM of 32 bytes counts for all clients), or have an operator check "
+             "`lockstep status`",
              text_write_duration(node_key_retention_ns(api->node)).text);
     return scratch;
 }

@@ -2,9 +2,11 @@
 /* lockstep.c - the unary RPCs Propose and Query. Thread: loop.
  * A command is copied from the receive buffer straight into the open log entry, and a reply from the state machine's
  * queue straight into the send buffer. Each `message` function makes one attempt; retry.c repeats it (SV4). */
+#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "server/api/grpc/handlers.h"
 
 /* Pass a checked request to the node. message: the request as it has arrived, for a later attempt. */
@@ -97,6 +99,22 @@ static void call_finish_put(struct call *call, int rc, const char *if_unread)
         call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, if_unread, &retry, 1);
 }
 
+/* Over HTTP, the body of a rejection is the state machine's reply. Without that reply, the body says what happened. */
+static void propose_refuse_without_reply(struct call *call, const struct reply *rejection)
+{
+    char code[16], position[24];
+    text_format(code, sizeof code, "%" PRId32, rejection->code);
+    text_format(position, sizeof position, "%" PRIu64, rejection->position);
+
+    const struct grpc_pair pairs[] = {
+        {slice_of("lockstep-outcome"), slice_of("refused")},
+        {slice_of("lockstep-code"), slice_of(code)},
+        {slice_of("lockstep-position"), slice_of(position)},
+        {slice_of("lockstep-repeated"), slice_of("yes")},
+    };
+    call_finish_with(call, GRPC_ABORTED, CALL_REJECTION_EVICTED, pairs, sizeof pairs / sizeof pairs[0]);
+}
+
 static void propose_answered(struct call *call, const struct reply *outcome)
 {
     struct reply rejection;
@@ -106,6 +124,8 @@ static void propose_answered(struct call *call, const struct reply *outcome)
         if (!retry_handles(call, outcome)) call_fail_reply(call, outcome, "the command");
     } else if (outcome->is_provisional && call->key.seq != 0) {
         call_fail_provisionally(call, outcome);
+    } else if (call_is_http(call) && outcome == &rejection) {
+        propose_refuse_without_reply(call, outcome);
     } else if (call_is_http(call)) {
         call->carrier->reply(call, outcome);
     } else {

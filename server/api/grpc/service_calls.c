@@ -546,9 +546,7 @@ static void service_call_applied(struct call *call, const struct reply *outcome)
     if (outcome->error == 0 || outcome->error == LOCKSTEP_EREPLIED) service_call->position = outcome->position;
 
     if (outcome->error == LOCKSTEP_EREPLIED && outcome->code != 0) {
-        service_call_refuse(
-            call, outcome->code,
-            lockstep_text("the first copy was rejected; its text is no longer kept, or belongs to another client"));
+        service_call_refuse(call, outcome->code, lockstep_text(CALL_REJECTION_EVICTED));
     } else if (outcome->error == LOCKSTEP_EREPLIED) {
         service_call_conclude(call, GRPC_ALREADY_EXISTS, CALL_REPLY_EVICTED, NULL, 0);
     } else if (outcome->error != 0 && service_call->ahead_count > 0) {

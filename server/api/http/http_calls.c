@@ -159,6 +159,11 @@ static void http_call_error_print(const struct http_call *http_call, struct buff
         json_text(&json, "error", http_call->message);
         json_number(&json, "code", http_call->status);
         json_text(&json, "message", http_call->message);
+
+        /* A rejection and a command that was applied earlier share this status. */
+        const bool is_applied = http_call->status == GRPC_ALREADY_EXISTS && http_call->outcome[0] == 0;
+        const char *outcome = is_applied ? "applied" : http_call->outcome;
+        if (http_call->http_status == 409 && outcome[0] != 0) json_text(&json, "outcome", outcome);
     }
     json_end(&json);
 }
