@@ -162,7 +162,7 @@ static void caller_print_failure(const struct caller *caller, const struct locks
 {
     char advice[LOCKSTEP_TEXT_BYTES_MAX + sizeof(struct text_shell_word)];
 
-    if (result->fate != LOCKSTEP_UNKNOWN) {
+    if (result->fate != LOCKSTEP_UNKNOWN || caller->exit_code != EXIT_UNKNOWN) {
         (void)cli_fail_result(caller->cli, caller->what, result);
     } else if (caller->method->streams_responses) {
         cli_complain(caller->what, result->text, "the stream was interrupted; a command may have been applied");
@@ -190,7 +190,7 @@ static void caller_ended(void *context, const struct lockstep_result *result,
     if (is_success && !caller_transcode_response(caller, result_reply(result), &json)) return;
 
     /* cli_exit_of() would take some codes of a handler for lockstep's own. */
-    caller->exit_code = details->status != 0 ? EXIT_REFUSED : cli_exit_of(result);
+    caller->exit_code = details->status != 0 ? EXIT_REFUSED : cli_exit_of_command(caller->cli, result);
     caller->may_continue = result->error == 0;
 
     if (caller->cli->json) {
@@ -334,7 +334,8 @@ const struct command command_call = {
                "Each is sent after the answer to the previous one. Sending continues after a request that the state "
                "machine rejects, and stops after any other error.\n"
                "Exit status: 5 if a call is rejected or skipped; 6 if its outcome is unknown. With the key from such "
-               "an error, the status stays 6 until the state machine has answered.\n",
+               "an error, the status stays 6 until the state machine has answered, or is 1 if another retry "
+               "cannot help.\n",
     .talks = true,
     .flags = call_flags,
     .run = caller_run,

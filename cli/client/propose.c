@@ -40,13 +40,13 @@ static const struct cli_flag flags[] = {
     {NULL, NULL, NULL},
 };
 
-static void propose_print_json(const struct lockstep_result *result, uint64_t line)
+static void propose_print_json(const struct cli *cli, const struct lockstep_result *result, uint64_t line)
 {
     static const char *const fates[] = {"", "applied", "not-appended", "unknown", "skipped"};
     static const char *const levels[] = {"unspecified", "fsync", "os"};
     Output__Proposed *output =
         OUTPUT(Proposed, .line = line, .outcome = fates[result->fate], .position = result->position,
-               .endpoint = result->endpoint, .exit = cli_exit_of(result));
+               .endpoint = result->endpoint, .exit = cli_exit_of_command(cli, result));
 
     if (result->error == 0 || result->code == LOCKSTEP_PENDING) {
         output->code = result->code;
@@ -104,10 +104,10 @@ static void propose_ended(void *context, const struct lockstep_result *answer)
 {
     struct propose_run *run = context;
     const struct lockstep_result shown = entity_text_result(run->kind, answer), *result = &shown;
-    run->exit_code = cli_exit_of(result);
+    run->exit_code = cli_exit_of_command(run->cli, result);
 
     if (run->cli->json) {
-        propose_print_json(result, 0);
+        propose_print_json(run->cli, result, 0);
         if (result->error != 0) fprintf(stderr, "lockstep: propose: %s\n", result->text);
     } else if (propose_is_too_large(run, result) && input_is_named(run->cli)) {
         const int problem_bytes = text_split_error(result->text).problem_bytes;
@@ -233,7 +233,7 @@ static void line_ended(struct lines *lines, uint64_t line, const struct lockstep
 
     lines->answered++;
     if (result->error != 0) show_progress_end(&lines->shown_ns);
-    if (lines->cli->json) propose_print_json(result, line);
+    if (lines->cli->json) propose_print_json(lines->cli, result, line);
 
     /* A line that crashes the state machine fails on its own, and the following lines are still sent. */
     if (result->fate == LOCKSTEP_SKIPPED ||

@@ -42,6 +42,11 @@ static int error_print(const struct cli *cli, int code, const char *error, const
     return code;
 }
 
+static bool cli_has_dated_key(const struct cli *cli)
+{
+    return cli->key != NULL && client_key_is_dated(slice_of(cli->key));
+}
+
 /* Like error_print(), for a failure that has left the state unchanged. That says nothing about earlier calls with the
  * user's idempotency key, also if this command has failed before it could send the key. */
 static int error_print_unapplied(const struct cli *cli, int code, const char *error, const char *what,
@@ -49,13 +54,18 @@ static int error_print_unapplied(const struct cli *cli, int code, const char *er
 {
     if (cli->key == NULL || code == EXIT_USAGE) return error_print(cli, code, error, what, advice, why);
 
-    const bool is_dated = client_key_is_dated(slice_of(cli->key));
-    char with_key[2048];
-    text_format(with_key, sizeof with_key, "%s%s%s", advice, advice[0] != 0 ? TEXT_ADVICE_BREAK : "",
-                is_dated ? "an earlier call may have been applied: retry only with the same --idempotency-key"
-                         : "only this call was not applied: keep the --idempotency-key for a retry");
+    const char *note = "only this call was not applied: keep the --idempotency-key for a retry";
+    if (cli_has_dated_key(cli) && (code == EXIT_NOT_READY || code == EXIT_UNREACHABLE || code == EXIT_UNKNOWN)) {
+        note = "an earlier call may have been applied: retry only with the same --idempotency-key";
+        code = EXIT_UNKNOWN;
+        error = cli_error_name(LOCKSTEP_EUNKNOWN);
+    } else if (cli_has_dated_key(cli)) {
+        note = "repeating this call does not help, and an earlier one may have been applied: read the state";
+        code = EXIT_FAILED;
+    }
 
-    if (is_dated) return error_print(cli, EXIT_UNKNOWN, cli_error_name(LOCKSTEP_EUNKNOWN), what, with_key, why);
+    char with_key[2048];
+    text_format(with_key, sizeof with_key, "%s%s%s", advice, advice[0] != 0 ? TEXT_ADVICE_BREAK : "", note);
     return error_print(cli, code, error, what, with_key, why);
 }
 
@@ -107,6 +117,21 @@ int cli_exit_of(const struct lockstep_result *result)
     return cli_error_exit(result->error);
 }
 
+/* Whether a call with a dated key has failed for a reason that another such call would meet again. */
+static bool cli_retry_is_futile(const struct cli *cli, const struct lockstep_result *result)
+{
+    if (!cli_has_dated_key(cli) || result->error == 0) return false;
+    if (result->fate != LOCKSTEP_UNKNOWN && result->fate != LOCKSTEP_NOT_APPENDED) return false;
+
+    return cli_error_exit(result->error) != EXIT_NOT_READY && result->error != LOCKSTEP_EUNREACHABLE &&
+           result->error != LOCKSTEP_EUNKNOWN;
+}
+
+int cli_exit_of_command(const struct cli *cli, const struct lockstep_result *result)
+{
+    return cli_retry_is_futile(cli, result) ? EXIT_FAILED : cli_exit_of(result);
+}
+
 int cli_fail_code(const char *what, const struct lockstep_result *result)
 {
     int code = cli_exit_of(result);
@@ -120,7 +145,7 @@ int cli_fail_code(const char *what, const struct lockstep_result *result)
 
 int cli_fail_result(const struct cli *cli, const char *what, const struct lockstep_result *result)
 {
-    int code = cli_exit_of(result);
+    int code = cli_exit_of_command(cli, result);
 
     /* Later matches override earlier ones, so the warning about a possibly applied command is never hidden. */
     const char *advice = "";
@@ -151,7 +176,7 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
         advice = query;
     }
 
-    if (result->fate == LOCKSTEP_NOT_APPENDED)
+    if (result->fate == LOCKSTEP_NOT_APPENDED || cli_retry_is_futile(cli, result))
         return error_print_unapplied(cli, code, cli_error_name(result->error), what, advice, result->text);
     return error_print(cli, code, cli_error_name(result->error), what, advice, result->text);
 }

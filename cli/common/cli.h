@@ -185,6 +185,9 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
 /* The exit code for an error, by the table in errors.h, and for the whole result of an operation. */
 int cli_error_exit(int error);
 int cli_exit_of(const struct lockstep_result *result);
+/* The same for a command that may have the user's key. With a dated key, a permanent error gives EXIT_FAILED, which
+ * neither invites a retry nor says that nothing was applied. */
+int cli_exit_of_command(const struct cli *cli, const struct lockstep_result *result);
 /* Print a reply that carries a nonzero state machine code. Returns the exit code. */
 int cli_fail_code(const char *what, const struct lockstep_result *result);
 /* The error's stable name for scripts: "EUNKNOWN" for LOCKSTEP_EUNKNOWN. */

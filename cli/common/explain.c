@@ -179,7 +179,9 @@ static const struct exit_text {
     [EXIT_OK] = {"ok", "success",
                  "The command succeeded. 'lockstep status' can exit with 0 even if the cluster has problems.",
                  "No action is needed. To check cluster health in a script, use 'lockstep status -o json'."},
-    [EXIT_FAILED] = {"failed", "failed", "The command failed, and no more specific exit code applies.",
+    [EXIT_FAILED] = {"failed", "failed",
+                     "The command failed, and no more specific exit code applies. With an idempotency key, it may have "
+                     "been applied earlier.",
                      "Read the message on standard error."},
     [EXIT_USAGE] = {"usage", "invalid command line or configuration",
                     "An argument or setting is invalid, so nothing was attempted.",

@@ -50,7 +50,7 @@ int entity_take_result(struct entity_client *entities, enum pb_kind kind, const 
         entities->result = (struct lockstep_result){
             .error = LOCKSTEP_EPROTO, .fate = result->fate, .text = "the reply is not a valid message"};
 
-    return cli_exit_of(&entities->result);
+    return cli_exit_of_command(entities->cli, &entities->result);
 }
 
 static struct lockstep_client *entity_client_target(const struct entity_client *entities)

@@ -64,7 +64,7 @@ final class Channel {
     REFUSED,
     /** This call was not applied. An earlier call with your own key may have been. */
     NOT_APPLIED,
-    /** The command may have been applied. Retry it only with the same key. */
+    /** The command may have been applied. Retry a transient error with the same key. */
     OUTCOME_UNKNOWN,
     /** The command was applied, but the cluster no longer has the response. */
     REPLY_GONE
@@ -136,7 +136,8 @@ final class Channel {
     long backoffMs = 0;
 
     // A dated key from the caller continues an earlier call, which may have been applied.
-    boolean mayBeApplied = !isGenerated && DATED_KEY.matcher(key).matches();
+    boolean isResumed = !isGenerated && DATED_KEY.matcher(key).matches();
+    boolean mayBeApplied = isResumed;
 
     while (true) {
       Status status;
@@ -205,11 +206,14 @@ final class Channel {
         throw new CallException(Outcome.NOT_APPLIED, key, status, trailers);
       }
 
-      // The status and the trailers of a rejection would suggest that nothing was applied.
+      // The status and the trailers of a rejection would suggest that nothing was applied. A
+      // resumed call keeps a permanent status, so that its caller knows when to stop.
       String note = " (the outcome is unknown; the idempotency key is " + key + ")";
       status = status.withDescription(status.getDescription() + note);
       if ("not-appended".equals(outcome) || retryAfterMs > 0) {
-        status = Status.UNAVAILABLE.withDescription(status.getDescription());
+        if (!isResumed || mayRetry) {
+          status = Status.UNAVAILABLE.withDescription(status.getDescription());
+        }
         trailers = new Metadata();
       }
       throw new CallException(Outcome.OUTCOME_UNKNOWN, key, status, trailers);

@@ -54,7 +54,8 @@ const (
 	Refused CallOutcome = "Refused"
 	// NotApplied means that this call was not applied, and never will be. An earlier call with your own key may have been.
 	NotApplied CallOutcome = "NotApplied"
-	// OutcomeUnknown means that the command may have been applied. Retry it only with the same key.
+	// OutcomeUnknown means that the command may have been applied. Retry it only with the same key, while the
+	// status is transient.
 	OutcomeUnknown CallOutcome = "OutcomeUnknown"
 	// ReplyGone means that the command was applied, but the cluster no longer has the response.
 	ReplyGone CallOutcome = "ReplyGone"
@@ -168,7 +169,8 @@ func call[Request, Response any](
 	var delay time.Duration
 
 	// A dated key from the caller continues an earlier call, which may have been applied.
-	mayBeApplied := !isGenerated && datedKey.MatchString(key)
+	isResumed := !isGenerated && datedKey.MatchString(key)
+	mayBeApplied := isResumed
 
 	for {
 		var trailer metadata.MD
@@ -243,9 +245,11 @@ func call[Request, Response any](
 			return response, &CallError{NotApplied, key, last}
 		}
 
-		// The status of a rejection would suggest that nothing was applied.
+		// The status of a rejection would suggest that nothing was applied. A resumed call keeps a permanent status, so
+		// that its caller knows when to stop.
 		code := last.Code()
-		if outcome == "not-appended" || retryAfter > 0 {
+		isRejection := outcome == "not-appended" || retryAfter > 0
+		if isRejection && (!isResumed || mayRetry) {
 			code = codes.Unavailable
 		}
 		unknown := status.Newf(code, "%s (the outcome is unknown; the idempotency key is %s)", last.Message(), key)

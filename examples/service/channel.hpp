@@ -117,7 +117,7 @@ enum class Fate {
     kApplied,
     kRefused,    // Your handler has rejected the call. The status is the handler's.
     kNotApplied, // This call was not applied. An earlier one with your own key may have been.
-    kUnknown,    // The command may have been applied. Retry it only with the same key.
+    kUnknown,    // The command may have been applied. Retry a transient error with the same key.
     kReplyGone,  // The command was applied, but the cluster no longer has the response.
 };
 
@@ -180,12 +180,14 @@ inline Fate FateOfAttempt(const Outcome &attempt, bool *is_final)
 }
 
 // Turns the last attempt into the outcome of a call that may have been applied.
-inline Outcome AsUnknown(Outcome last)
+inline Outcome AsUnknown(Outcome last, bool is_resumed)
 {
-    // The status and the trailers of a rejection would suggest that nothing was applied.
+    // The status and the trailers of a rejection would suggest that nothing was applied. A resumed
+    // call keeps a permanent status, so that its caller knows when to stop.
     grpc::StatusCode code = last.status.error_code();
     if (last.fate == Fate::kNotApplied || last.trailers.count("lockstep-retry-after-ms") > 0) {
-        code = grpc::StatusCode::UNAVAILABLE;
+        if (!is_resumed || last.IsTransient())
+            code = grpc::StatusCode::UNAVAILABLE;
         last.trailers.clear();
     }
 
@@ -216,7 +218,8 @@ Outcome Call(Stub &stub,
     std::chrono::milliseconds backoff{0};
 
     // A dated key from the caller continues an earlier call, which may have been applied.
-    bool may_be_applied = IsDated(own_key);
+    const bool is_resumed = IsDated(own_key);
+    bool may_be_applied = is_resumed;
 
     for (;;) {
         grpc::ClientContext context;
@@ -270,7 +273,7 @@ Outcome Call(Stub &stub,
                 continue;
         }
         if (may_be_applied)
-            return AsUnknown(outcome);
+            return AsUnknown(outcome, is_resumed);
         return own_key.empty() ? outcome : WithAdviceToKeepKey(outcome);
     }
 }

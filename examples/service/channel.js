@@ -50,17 +50,39 @@ class Refused extends CallError {}
 // This call was not applied, and never will be. An earlier call with your own key may have been.
 class NotApplied extends CallError {}
 
-// The command may have been applied. Retry it only with the same `key`.
+// The command may have been applied. Retry it only with the same `key`, while the status is transient.
 class OutcomeUnknown extends CallError {}
 
 // The command was applied, but the cluster no longer has the response.
 class ReplyGone extends CallError {}
 
+// Counts its calls, because closing a channel would fail those that still wait for a connection.
+class CountingChannel extends grpc.Channel {
+  callCount = 0;
+
+  createCall(...options) {
+    const running = super.createCall(...options);
+    const start = running.start.bind(running);
+
+    running.start = (metadata, listener) => {
+      const onReceiveStatus = (status) => {
+        this.callCount--;
+        listener.onReceiveStatus(status);
+      };
+      this.callCount++;
+      start(metadata, { ...listener, onReceiveStatus });
+    };
+    return running;
+  }
+}
+
 // grpc-js never gives up a dial, and the kernel waits up to a minute between its packets to a silent host. This channel
-// therefore starts over whenever it has been without a connection for two checks in a row.
+// therefore starts over whenever it has been without a connection for two checks in a row. Calls that are waiting stay
+// with the old channel until their deadline.
 function openRedialingChannel(target, credentials, options) {
   const { IDLE, READY, SHUTDOWN } = grpc.connectivityState;
-  let channel = new grpc.Channel(target, credentials, options);
+  const replaced = new Set();
+  let channel = new CountingChannel(target, credentials, options);
   let wasDialing = false;
 
   const timer = setInterval(() => {
@@ -69,10 +91,16 @@ function openRedialingChannel(target, credentials, options) {
     if (state === SHUTDOWN) clearInterval(timer);
 
     if (isDialing && wasDialing) {
-      channel.close();
-      channel = new grpc.Channel(target, credentials, options);
+      replaced.add(channel);
+      channel = new CountingChannel(target, credentials, options);
     }
     wasDialing = isDialing && !wasDialing;
+
+    for (const old of replaced) {
+      if (old.callCount > 0 && state !== SHUTDOWN) continue;
+      old.close();
+      replaced.delete(old);
+    }
   }, DIAL_MS).unref();
 
   return new Proxy(channel, { get: (_, name) => channel[name]?.bind?.(channel) ?? channel[name] });
@@ -137,7 +165,8 @@ async function call(stub, method, request, ownKey = undefined, extraMetadata = n
   let backoffMs = 0;
 
   // A dated key from the caller continues an earlier call, which may have been applied.
-  let mayBeApplied = DATED_KEY.test(ownKey ?? '');
+  const isResumed = DATED_KEY.test(ownKey ?? '');
+  let mayBeApplied = isResumed;
 
   for (;;) {
     const { error, response } = await attempt(stub, method, request, key, extraMetadata);
@@ -185,9 +214,12 @@ async function call(stub, method, request, ownKey = undefined, extraMetadata = n
       throw new NotApplied(key, { ...error, details }, error);
     }
 
-    // The status and the trailers of a rejection would suggest that nothing was applied.
+    // The status and the trailers of a rejection would suggest that nothing was applied. A resumed call keeps a
+    // permanent status, so that its caller knows when to stop.
     const isRejection = outcome === 'not-appended' || retryAfter;
-    const { code, metadata } = isRejection ? { code: grpc.status.UNAVAILABLE, metadata: new grpc.Metadata() } : error;
+    const isPermanent = isResumed && !mayRetry;
+    const code = isRejection && !isPermanent ? grpc.status.UNAVAILABLE : error.code;
+    const metadata = isRejection ? new grpc.Metadata() : error.metadata;
     const details = `${error.details} (the outcome is unknown; the idempotency key is ${key})`;
     throw new OutcomeUnknown(key, { code, details, metadata }, error);
   }

@@ -76,7 +76,7 @@ class NotApplied(CallError):
 
 
 class OutcomeUnknown(CallError):
-    """The command may have been applied. Retry it only with the same `key`."""
+    """The command may have been applied. Retry it only with the same `key`, while the status is transient."""
 
 
 class ReplyGone(CallError):
@@ -146,7 +146,8 @@ def call(method, request, key=None, metadata=()):
     backoff = 0
 
     # A dated key from the caller continues an earlier call, which may have been applied.
-    may_be_applied = not is_generated and bool(DATED_KEY.match(key))
+    is_resumed = not is_generated and bool(DATED_KEY.match(key))
+    may_be_applied = is_resumed
 
     # Unlike the monotonic clock, the wall clock keeps running while this host is suspended.
     began = time.time()
@@ -204,8 +205,10 @@ def call(method, request, key=None, metadata=()):
         details = error.details() if is_generated else f"{error.details()}{KEEP_THE_KEY}"
         raise NotApplied(key, code, details, error.trailing_metadata()) from error
 
-    # The status and the trailers of a rejection would suggest that nothing was applied.
+    # The status and the trailers of a rejection would suggest that nothing was applied. A resumed
+    # call keeps a permanent status, so that its caller knows when to stop.
     details = f"{error.details()} (the outcome is unknown; the idempotency key is {key})"
     if outcome == "not-appended" or retry_after:
-        raise OutcomeUnknown(key, grpc.StatusCode.UNAVAILABLE, details, ()) from error
+        code = code if is_resumed and not may_retry else grpc.StatusCode.UNAVAILABLE
+        raise OutcomeUnknown(key, code, details, ()) from error
     raise OutcomeUnknown(key, code, details, error.trailing_metadata()) from error

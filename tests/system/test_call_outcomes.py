@@ -36,6 +36,7 @@ NOT_YET_FOR_LONG = NOT_YET.plus(retry_after_ms=HOUR * 1000)
 DENIED = answer("PERMISSION_DENIED", outcome="not-appended")
 NO_METHOD = answer("UNIMPLEMENTED", outcome="not-appended")
 QUARANTINED = answer("INVALID_ARGUMENT", outcome="not-appended", cause="machine")
+OTHER_REQUEST = answer("INVALID_ARGUMENT", outcome="not-appended")  # or one that is too large
 SKIPPED = answer("ABORTED", outcome="skipped", position=7)
 REPLY_EVICTED = answer("ALREADY_EXISTS", repeated="yes", position=7)
 TOO_OLD = answer("OUT_OF_RANGE", time=0)
@@ -79,10 +80,14 @@ CASES = {
     "lost, then quarantined": Row([PROPOSAL_LOST, QUARANTINED], "unknown", "UNAVAILABLE", key="order-2"),
     "lost, then fenced": Row([LEADER_LOST, FENCED, DENIED], "unknown", "UNAVAILABLE", is_for_entities=True),
     # A rejection describes one call. A dated key from the caller continues an earlier one, which may have been applied.
-    "resumed, then denied": Row([NO_LEADER, DENIED], "unknown", "UNAVAILABLE", key=DATED + "a"),
+    # The status tells its caller whether to repeat it again, and so does each library's counterpart.
+    "resumed, then denied": Row([NO_LEADER, DENIED], "unknown", "PERMISSION_DENIED", key=DATED + "a"),
+    "resumed with another request": Row([OTHER_REQUEST], "unknown", "INVALID_ARGUMENT", key=DATED + "h"),
+    "resumed, lost, then denied": Row([LEADER_LOST, DENIED], "unknown", "PERMISSION_DENIED", key=DATED + "i"),
+    "resumed, lost, then busy": Row([LEADER_LOST, BUSY_FOR_LONG], "unknown", "UNAVAILABLE", key=DATED + "j"),
     "resumed, then busy": Row([BUSY_FOR_LONG], "unknown", "UNAVAILABLE", key=DATED + "b"),
-    "resumed, then no such method": Row([NO_METHOD], "unknown", "UNAVAILABLE", key=DATED + "c"),
-    "resumed, then quarantined": Row([QUARANTINED], "unknown", "UNAVAILABLE", key=DATED + "d"),
+    "resumed, then no such method": Row([NO_METHOD], "unknown", "UNIMPLEMENTED", key=DATED + "c"),
+    "resumed, then quarantined": Row([QUARANTINED], "unknown", "INVALID_ARGUMENT", key=DATED + "d"),
     "resumed, then skipped": Row([SKIPPED], "not applied", "ABORTED", key=DATED + "e"),
     "resumed, then refused": Row([refusal("NOT_FOUND", repeated="yes")], "refused", "NOT_FOUND", key=DATED + "f"),
     "resumed, then answered": Row([NO_LEADER, APPLIED], "applied", key=DATED + "g"),
@@ -160,6 +165,10 @@ class Outcomes(Case):
         self.assertRegex(keys[0], f"^{row.key}$" if row.key else r"^lockstep-\d{13}-[0-9a-f]{32}$", name)
         if row.outcome == "unknown":
             self.assertEqual(end.key, keys[-1], name)
+            if re.match(r"lockstep-\d{13}-", row.key):
+                self.assertEqual(end.retryable, row.status == "UNAVAILABLE", name)
+            elif isinstance(client, bank.CommandLine):
+                self.assertTrue(end.retryable, name)
         if row.outcome == "not applied":
             needs_advice = bool(row.key) and row.script[-1] != SKIPPED
             self.assertEqual(bool(re.search(KEEP_THE_KEY, end.text)), needs_advice, f"{name}: {end.text}")
@@ -203,6 +212,17 @@ class Outcomes(Case):
             code, _, errors = process.run([*command, "order-1"], SECONDS)
             self.assertEqual(code, 4, f"{words}: {errors}")
             self.assertRegex(errors, KEEP_THE_KEY)
+
+    def test_the_key_of_an_unknown_command_without_a_key_sends_nothing(self):
+        for name in ("python library", "node library"):
+            library = self.clients[name]
+            library.server.play([answer("PERMISSION_DENIED")])
+            with self.assertRaisesRegex(Failure, "^OutcomeUnknown") as unknown:
+                library.client.ask(address="a/b", message="c")
+
+            self.assertFalse(unknown.exception.retryable, name)
+            with self.assertRaisesRegex(Failure, "^Invalid: .* may have been applied$"):
+                library.client.propose(command="a", idempotency_key=unknown.exception.idempotency_key)
 
     def test_the_command_line_waits_for_the_methods_while_a_proxy_reaches_no_node(self):
         client = self.clients["lockstep call"]

@@ -11,7 +11,7 @@ import sys
 
 import grpc
 
-from harness import node, process, settings
+from harness import node, ports, process, settings
 from harness.case import Case, main
 
 NODE_CALLS = """
@@ -24,6 +24,36 @@ bank.Deposit({ name: 'node', cents: -1 }, (error) => {
     else stream.cancel();
   });
 });
+"""
+# The script runs the channel's periodic checks itself, and starts the server only after three redials.
+NODE_WAITS = """
+const grpc = require('@grpc/grpc-js');
+const same = (bytes) => bytes;
+const Echo = { path: '/t.T/Echo', requestSerialize: same, requestDeserialize: same, responseSerialize: same,
+               responseDeserialize: same };
+
+const schedule = setInterval;
+let check;
+globalThis.setInterval = (callback) => schedule(() => (check = callback), 1);
+const stub = require('./channel').connect(grpc.makeGenericClientConstructor({ Echo }), process.argv[1]);
+globalThis.setInterval = schedule;
+
+stub.Echo(Buffer.from('hello'), new grpc.Metadata({ waitForReady: true }), (error, reply) => {
+  console.log(String(error ?? reply));
+  process.exit();
+});
+
+(async () => {
+  for (let i = 0; i < 6; i++) {
+    while (!check || stub.getChannel().getConnectivityState(true) === grpc.connectivityState.IDLE) {
+      await require('timers/promises').setTimeout(1);
+    }
+    check();
+  }
+  const server = new grpc.Server();
+  server.addService({ Echo }, { Echo: (call, done) => done(null, call.request) });
+  server.bindAsync(process.argv[1], grpc.ServerCredentials.createInsecure(), () => {});
+})();
 """
 EXAMPLES = settings.SOURCE / "examples"
 
@@ -124,6 +154,14 @@ class Bank(Case):
 
 
 class Channels(Case):
+    def test_a_waiting_call_of_node_outlasts_the_redials(self):
+        shutil.copy(EXAMPLES / "service/channel.js", self.directory)
+        pathlib.Path(self.directory, "node_modules").symlink_to(node.package() / "node_modules")
+
+        command = ["node", "-e", NODE_WAITS, f"127.0.0.1:{ports.free_port()}"]
+        code, out, errors = process.run(command, settings.timeout(60), directory=self.directory)
+        self.assertEqual((code, out), (0, "hello\n"), errors)
+
     def test_every_example_has_the_channel_configuration_that_the_failover_test_uses(self):
         # The copy keeps its example self-contained.
         self.assertEqual(

@@ -100,8 +100,8 @@ export interface CallOptions {
 }
 
 /**
- * `idempotencyKey`: 1 to 128 ASCII characters. For an hour, the same command with this key gets the first result, also
- * in another process.
+ * `idempotencyKey`: 1 to 128 ASCII characters. The same command with this key gets the first result, also in another
+ * process, within the cluster's key retention. That is ten minutes by default.
  */
 export interface CommandOptions extends CallOptions {
   idempotencyKey?: string;
@@ -404,12 +404,14 @@ export class Denied extends NotApplied {}
 export class HandshakeFailed extends NotApplied {}
 
 /**
- * The command may be applied, now or later; or it was applied, and its deferred reply has not come. Look at the state,
- * or repeat the command if it had an idempotency key.
+ * The command may be applied, now or later; or it was applied, and its deferred reply has not come. Repeat it if the
+ * error is `retryable`. Otherwise fix the cause, or read the state.
  */
 export class OutcomeUnknown extends LockstepError {
-  /** After `call()`, or if you have passed a key: the key with which you can retry the command. */
-  idempotencyKey: string | undefined;
+  /** The key of `call()`, or the one that you have passed. Otherwise it is empty, and a call with it is rejected. */
+  idempotencyKey: string;
+  /** Whether repeating the call with `idempotencyKey` is safe, and can settle the outcome. */
+  readonly retryable: boolean;
 }
 
 /** The command was applied once, but the cluster no longer keeps its reply. */

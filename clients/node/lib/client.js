@@ -87,6 +87,9 @@ function outcomeOf(/** @type {pb.Message | Error} */ answer) {
 const name = (/** @type {string} */ text) =>
   checked(text, /^\.?\w+$/, 'the name of a type, a message or a queue has only a-z A-Z 0-9 _');
 
+const EMPTY_KEY =
+  'the idempotency key is empty; if it is that of an OutcomeUnknown, that command had no key and may have been applied';
+
 const checkedKey = (/** @type {string} */ key) =>
   checked(
     key,
@@ -203,8 +206,10 @@ class Client {
    * @type {<T>(options: api.CommandOptions, action: (request: Request) => Promise<T>) => Promise<T>}
    */
   #withinCommand(options, action) {
-    const running = this.#cluster.within(options, action);
     const key = options.idempotencyKey;
+    if (key === '') throw new Invalid(EMPTY_KEY);
+
+    const running = this.#cluster.within(options, action);
     return key === undefined ? running : running.catch((error) => Promise.reject(errorForKey(error, key)));
   }
 
@@ -235,7 +240,7 @@ class Client {
       try {
         return appliedOf(await this.#cluster.send(path, commandBytes(message), request));
       } catch (error) {
-        if (error instanceof OutcomeUnknown) error.idempotencyKey = request.key;
+        if (error instanceof OutcomeUnknown) error.idempotencyKey = request.key ?? '';
         throw error;
       }
     });

@@ -157,7 +157,8 @@ class Request {
   failure(Kind = Unavailable) {
     const why = this.isPending ? `the command was applied, but its reply has not come: ${this.why}` : this.why;
     const options = this.signal?.aborted ? { cause: this.signal.reason } : {};
-    return this.mayBeApplied ? new OutcomeUnknown(why, options) : new Kind(why, options);
+    if (!this.mayBeApplied) return new Kind(why, options);
+    return new OutcomeUnknown(why, { ...options, isPermanent: Kind !== Unavailable });
   }
 
   /**
@@ -248,7 +249,7 @@ function judge({ status, why, trailers }, request) {
   if (outcome === 'pending') return status === Status.DEADLINE_EXCEEDED ? 1 : 0;
   if (ELSEWHERE.includes(code)) return 0;
 
-  if (code === NO_REPLY) throw new OutcomeUnknown(why);
+  if (code === NO_REPLY) throw new OutcomeUnknown(why, { isPermanent: true });
   if (code) throw new Refused(code, Buffer.from(why));
   if (outcome === 'skipped') throw new Skipped(request.why);
   if (status === Status.ALREADY_EXISTS) throw new ReplyGone(request.why);

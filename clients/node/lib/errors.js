@@ -27,7 +27,21 @@ class HandshakeFailed extends NotApplied {}
 class ReplyGone extends LockstepError {}
 
 class OutcomeUnknown extends LockstepError {
-  idempotencyKey = /** @type {string | undefined} */ (undefined);
+  idempotencyKey = ''; // unlike undefined, an empty key is rejected if the caller passes it back
+  #isPermanent;
+
+  /**
+   * @param {string} [message]
+   * @param {ErrorOptions & { isPermanent?: boolean }} options
+   */
+  constructor(message, options = {}) {
+    super(message, options);
+    this.#isPermanent = options.isPermanent ?? false;
+  }
+
+  get retryable() {
+    return this.idempotencyKey !== '' && !this.#isPermanent;
+  }
 }
 
 class BulkError extends LockstepError {

@@ -3,7 +3,7 @@
 'use strict';
 
 const { randomUUID } = require('node:crypto');
-const { NotApplied, OutcomeUnknown, Skipped } = require('./errors');
+const { NotApplied, OutcomeUnknown, Skipped, Unavailable } = require('./errors');
 
 const DATED = /^lockstep-\d{13}-/;
 
@@ -39,7 +39,7 @@ function errorForKey(error, key) {
 
   // A dated key comes from an earlier call whose outcome was unknown.
   const why = `${error.message} (an earlier call with this idempotency key may have been applied)`;
-  const resumed = new OutcomeUnknown(why, { cause: error.cause });
+  const resumed = new OutcomeUnknown(why, { cause: error.cause, isPermanent: !(error instanceof Unavailable) });
   resumed.idempotencyKey = key;
   return resumed;
 }

@@ -82,6 +82,11 @@ def _commands_of(commands: Iterable[str | bytes]) -> list[bytes]:
 
 
 def _checked_key(key: str) -> str:
+    if key == "":
+        raise Invalid(
+            "the idempotency key is empty; if it is that of an OutcomeUnknown, that command had no key and may have "
+            "been applied"
+        )
     if not re.fullmatch(r"(?! )[ -~]{1,128}(?<! )", key):
         raise Invalid("an idempotency key has 1 to 128 printable ASCII characters, and no space at its ends")
     return key
@@ -224,8 +229,9 @@ class AsyncClient:
     ) -> Reply:
         """Send a message to an entity, which handles it once. Waits for the reply, even if the entity defers it."""
         request = pb.encode(pb.AskRequest, address=address, message=checked_name(message), fields=json_of(fields))
+        attempts = self._attempts(timeout, idempotency_key)
         with _keys.given_by_caller(idempotency_key):
-            return reply_of(await self._proposer.ask(request, self._attempts(timeout, idempotency_key)))
+            return reply_of(await self._proposer.ask(request, attempts))
 
     async def read(
         self,
@@ -369,7 +375,7 @@ class AsyncClient:
             with _keys.given_by_caller(idempotency_key):
                 return _result_of(await self._cluster.call(_service.path_of(method), encoded, attempts))
         except OutcomeUnknown as unknown:
-            unknown.idempotency_key = attempts.key
+            unknown.idempotency_key = attempts.key or ""
             raise
 
     async def propose_many(

@@ -30,10 +30,20 @@ class Refused(LockstepError):
 class OutcomeUnknown(LockstepError):
     """The command may have been applied or may be applied later, or its deferred reply has not arrived.
 
-    After call(), or if you have passed a key, `idempotency_key` is the key with which you can retry it.
+    If it is `retryable`, send the command again with `idempotency_key`. Otherwise fix the cause, or read the state.
+    The key is empty if the command had none, and a call with an empty key is rejected.
     """
 
-    idempotency_key: str | None = None
+    idempotency_key: str = ""
+
+    def __init__(self, *args: object, is_permanent: bool = False) -> None:
+        super().__init__(*args)
+        self._is_permanent = is_permanent
+
+    @property
+    def retryable(self) -> bool:
+        """Whether repeating the call with `idempotency_key` is safe, and can settle the outcome."""
+        return bool(self.idempotency_key) and not self._is_permanent
 
 
 class ReplyGone(LockstepError):

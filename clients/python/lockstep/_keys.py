@@ -7,7 +7,7 @@ import re
 import time
 from collections.abc import Iterator, Mapping
 
-from ._errors import NotApplied, OutcomeUnknown, Skipped
+from ._errors import NotApplied, OutcomeUnknown, Skipped, Unavailable
 
 _DATED = re.compile(r"lockstep-[0-9]{13}-")
 
@@ -45,6 +45,7 @@ def given_by_caller(key: str | None) -> Iterator[None]:
             raise
 
         # A dated key comes from an earlier call whose outcome was unknown.
-        resumed = OutcomeUnknown(f"{rejection} (an earlier call with this idempotency key may have been applied)")
+        why = f"{rejection} (an earlier call with this idempotency key may have been applied)"
+        resumed = OutcomeUnknown(why, is_permanent=not isinstance(rejection, Unavailable))
         resumed.idempotency_key = key
         raise resumed from None

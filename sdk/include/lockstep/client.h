@@ -186,7 +186,7 @@ struct lockstep_proposal {
      * are applied once, even if different processes send them. The library repeats such a proposal for
      * at most 30 s after an attempt of unknown fate, because a cluster may forget a key after a minute. Not for
      * streams. A dated key, such as one from lockstep_unary_details, continues an earlier call: if it is rejected, the
-     * fate is LOCKSTEP_UNKNOWN. */
+     * fate is LOCKSTEP_UNKNOWN. Another retry can help only if the error is EUNKNOWN or ETIMEDOUT. */
     const char *idempotency_key;
 };
 

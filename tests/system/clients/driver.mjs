@@ -114,8 +114,8 @@ async function serve({ id, op, ...request }) {
     for (const kind of ['client', 'watch', 'worker']) request[kind] &&= named.get(request[kind]);
     return { id, result: (await operations[op](request)) ?? null };
   } catch (error) {
-    const { name, message, code, status, oldest, idempotencyKey } = error;
-    return { id, error: name, text: message, code, status, oldest, idempotency_key: idempotencyKey };
+    const { name, message, code, status, oldest, idempotencyKey, retryable } = error;
+    return { id, error: name, text: message, code, status, oldest, idempotency_key: idempotencyKey, retryable };
   }
 }
 

@@ -152,6 +152,8 @@ def serve(id, op, **arguments):
         response = {"result": settled(OPS[op](**arguments))}
     except Exception as error:
         response = {"error": type(error).__name__, "text": str(error), **vars(error)}
+        if isinstance(error, lockstep.OutcomeUnknown):
+            response |= {"idempotency_key": error.idempotency_key, "retryable": error.retryable}
     line = json.dumps(
         {"id": id, **response},
         default=lambda value: value.decode() if isinstance(value, bytes) else dataclasses.asdict(value),

@@ -108,6 +108,7 @@ class End:
     cents: int | None = None
     position: int | None = None
     text: str | None = None
+    retryable: bool | None = None  # after an unknown outcome, by the rule that the guides give for this client
 
 
 class Stub:
@@ -124,7 +125,8 @@ class Stub:
         assert failure, f"{self.language} has printed {line!r}"
         outcome, status, key = failure.groups()
         words = re.findall("[A-Z][a-z]+", outcome) or outcome.split("_")
-        return End(" ".join(words).lower().removeprefix("outcome "), STATUS_NAMES[int(status)], key, text=line)
+        outcome, status = " ".join(words).lower().removeprefix("outcome "), STATUS_NAMES[int(status)]
+        return End(outcome, status, key, text=line, retryable=status in ("UNAVAILABLE", "DEADLINE_EXCEEDED", "ABORTED"))
 
 
 class Package:
@@ -142,11 +144,14 @@ class Package:
                 return End("refused", STATUS_NAMES[error.status], code=error.code)
             if error.kind in ("Unavailable", "Invalid", "Denied", "Skipped"):
                 return End("not applied", text=str(error))
-            return End({"OutcomeUnknown": "unknown", "ReplyGone": "reply gone"}[error.kind], key=error.idempotency_key)
+            outcome = {"OutcomeUnknown": "unknown", "ReplyGone": "reply gone"}[error.kind]
+            return End(outcome, key=error.idempotency_key, retryable=error.retryable)
         return End("applied", cents=cents_of(result["reply"]), position=result["position"])
 
 
 class CLibrary:
+    EUNKNOWN, ETIMEDOUT = -15, -16
+
     def __init__(self, enter, endpoints, prefix=()):
         self.program = enter(Program(*prefix, settings.CALL_LINES, endpoints, DEPOSIT))
 
@@ -159,13 +164,14 @@ class CLibrary:
             return End("refused", STATUS_NAMES[status], code=code)
         if not error:
             return End("applied", cents=cents_of(response), position=position)
-        return End({1: "reply gone", 2: "not applied", 3: "unknown", 4: "not applied"}[fate], key=key, text=text)
+        outcome = {1: "reply gone", 2: "not applied", 3: "unknown", 4: "not applied"}[fate]
+        return End(outcome, key=key, text=text, retryable=error in (self.EUNKNOWN, self.ETIMEDOUT))
 
 
 class CommandLine:
     """Each deposit is a new process, so it remembers nothing of earlier ones."""
 
-    EXIT_CODES = {"applied": [0], "reply gone": [1], "refused": [5], "not applied": [3, 4, 5], "unknown": [6]}
+    EXIT_CODES = {"applied": [0], "reply gone": [1], "refused": [5], "not applied": [3, 4, 5], "unknown": [1, 6]}
 
     def __init__(self, endpoints, prefix=()):
         self.endpoints, self.prefix = endpoints, prefix
@@ -191,5 +197,6 @@ class CommandLine:
         else:
             end = End("reply gone" if outcome == "applied" else outcome, key=called["idempotency_key"])
 
+        end.retryable = code == 6
         assert code in self.EXIT_CODES[end.outcome], f"exit {code}: {out}{errors}"
         return end

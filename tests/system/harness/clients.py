@@ -23,10 +23,11 @@ SECONDS = settings.timeout(60)
 class Failure(Exception):
     """An error of the package. Its text begins with the name of its class."""
 
-    def __init__(self, error, text, code=None, status=None, idempotency_key=None, **_):
+    def __init__(self, error, text, code=None, status=None, idempotency_key=None, retryable=None, **_):
         super().__init__(f"{error}: {text}")
         self.kind, self.code = error, code
         self.status, self.idempotency_key = status, idempotency_key
+        self.retryable = retryable
 
 
 class Driver:

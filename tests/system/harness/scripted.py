@@ -18,6 +18,7 @@ from grpc import StatusCode
 from harness.bank import DEPOSIT, field
 
 PING = "/lockstep.v1.Lockstep/Ping"
+ASK = "/lockstep.v1.Entities/Ask"
 QUERY = "/lockstep.v1.Lockstep/Query"
 REFLECTION = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
 BALANCE = b"\x10\x05"  # an AccountBalance of 5 cents
@@ -108,7 +109,7 @@ class ScriptedServer:
             return
 
         response = self.other_methods.get(request[":path"])
-        if request[":path"] == DEPOSIT:
+        if request[":path"] in (DEPOSIT, ASK):
             self.attempts.append(Attempt(request.get("idempotency-key"), time.monotonic(), time.time()))
             scripted = self.script.pop(0) if self.script else answer("DATA_LOSS")
             response = BALANCE
