@@ -230,6 +230,7 @@ HOMES = {
     "openssl/": [
         "proto/tls/internal.h",
         "storage/directory/version_file.c",
+        "statemachine/runner/key_id.c",
         "tests/unit/statemachine/test_managed_tokens.c",
     ],
     "wmmintrin.h": ["statemachine/runtime/managed/tables/aes.c"],
