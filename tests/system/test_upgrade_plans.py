@@ -10,7 +10,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from harness import conda, settings
+from harness import conda, process, settings
 from harness.case import main, say
 from schema_changes import CHANGES, HARMFUL, HARMLESS
 from test_machine import MachineCase, build
@@ -78,8 +78,8 @@ class PlanCase(MachineCase):
     def version(self, *flags, text="string name = 1;"):
         return Version(self.built(*flags), text)
 
-    def start(self, version):
-        self.nodes = self.cluster(nodes=1, machine=version.path)
+    def start(self, version, **options):
+        self.nodes = self.cluster(nodes=1, machine=version.path, **options)
         self.nodes.start_steady()
 
     def put(self, version, row, name="a"):
@@ -193,6 +193,17 @@ class Rows(PlanCase):
         self.put(first, 'name: "ada"')
         self.upgrade(old)
         self.assertIn("the table row has 1 row already, whose meaning was not compared", self.upgrade(second))
+
+    def test_the_rollback_of_a_halted_release_sees_the_rows_that_no_snapshot_has(self):
+        old, bad = self.version(text="int64 a = 1;"), Version(self.built(), "sint64 a = 1;", package="bad")
+        self.start(old, sections={"runner": {"on_fault": "stop"}})
+        self.upgrade(bad)
+        self.put(bad, "a: 25")
+        process.run([settings.PROGRAM, "propose", "crash", "--timeout", "1s", "--to", self.nodes["n1"].address])
+        self.wait(lambda: "is halted at command" in self.nodes["n1"].output.read_text())
+
+        for flags in ([], ["--force"]):
+            self.assertIn("would misread 1 row (row/a): bad.Row.a", self.upgrade(old, *flags, code=5))
 
     def test_the_plan_says_what_was_not_compared(self):
         text = "google.protobuf.Any a = 1; | message Reminder { %s cents = 1; }"

@@ -44,13 +44,14 @@ struct node_dry_run {
     struct dry_run_details details;
     bool is_own; /* this node asks the others for the dry run */
     struct dry_run_scope scope;
-    struct child *candidate; /* runs the new version */
-    struct child *reader;    /* runs the new version too, and restores a snapshot that `candidate` writes */
-    struct child *active;    /* runs the current version, and verifies that version's snapshot */
-    struct child *replay;    /* runs the current version from the log, in place of the running machine */
-    struct child *original;  /* runs the current version, and keeps the state that `candidate` has converted */
-    struct child *way_back;  /* runs the current version, and restores a snapshot that `candidate` writes */
-    struct child *control;   /* runs the current version, and checks the rows of `original` */
+    struct child *candidate;      /* runs the new version */
+    struct child *reader;         /* runs the new version too, and restores a snapshot that `candidate` writes */
+    struct child *active;         /* runs the current version, and verifies that version's snapshot */
+    struct child *replay;         /* runs the current version from the log, in place of the running machine */
+    struct child *earlier_replay; /* has replayed up to an upgrade, and hands its state to `replay` */
+    struct child *original;       /* runs the current version, and keeps the state that `candidate` has converted */
+    struct child *way_back;       /* runs the current version, and restores a snapshot that `candidate` writes */
+    struct child *control;        /* runs the current version, and checks the rows of `original` */
     struct control_result {
         enum { CONTROL_NOT_NEEDED, CONTROL_NEEDED, CONTROL_DONE } progress;
         struct unreadable_rows unreadable;
@@ -89,6 +90,7 @@ static void dry_run_close_children(struct apply *apply)
     node_child_close(apply, &apply->dry_run->original);
     node_child_close(apply, &apply->dry_run->active);
     node_child_close(apply, &apply->dry_run->replay);
+    node_child_close(apply, &apply->dry_run->earlier_replay);
     apply->dry_run->details.checking_ns = 0;
 }
 
@@ -185,9 +187,24 @@ static bool dry_run_replay_is_over(struct apply *apply)
     const struct runner_status *status = &t->replay->status;
     const struct log_point end = t->replay->plan.end;
     const bool has_entries_left = !status->at_end && status->applied_index + 1 < end.index;
+    if (t->replay->plan.parent == NULL || child_has_ended(t->earlier_replay))
+        node_child_close(apply, &t->earlier_replay);
     if (!child_has_ended(t->replay) && (!status->started || has_entries_left)) return false;
 
-    /* An earlier upgrade gives the child another end, perhaps within an entry, where it takes no snapshot. */
+    /* An upgrade since the snapshot gives the child an earlier end, where the next version continues. That is the usual
+     * history of a bad release. If that end is within an entry, the child takes no snapshot there. */
+    const struct log_point reached = t->replay->end;
+    if (child_runs(t->replay) && status->applied_index != 0 && reached.index < end.index && reached.position == 0) {
+        struct child_plan next = t->replay->plan;
+        next.source = CHILD_FROM_PARENT;
+        next.parent = t->earlier_replay = t->replay;
+        t->replay = node_child_open(apply, &next);
+        if (t->replay != NULL) return false;
+
+        node_child_close(apply, &t->earlier_replay);
+        return true;
+    }
+
     const bool has_arrived = child_runs(t->replay) && log_point_compare(t->replay->end, end) == 0;
     if (!has_arrived || status->applied_index == 0) node_child_close(apply, &t->replay);
     return true;

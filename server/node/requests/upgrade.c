@@ -335,7 +335,8 @@ static bool upgrade_collect(struct requests *requests)
     if (details->misses_recent_work)
         text_append(u->warning, sizeof u->warning,
                     "\nwarning: the dry run could not check the timers, jobs and rows that are newer than the last "
-                    "snapshot; watch `lockstep status` for dead letters");
+                    "snapshot; make sure that the new version reads them correctly, and watch `lockstep status` for "
+                    "dead letters");
 
     snprintf(u->tried, sizeof u->tried,
              "starts on %s in %" PRIu64 " ms with %" PRIu64 " MiB of memory, from %" PRIu64 " KiB of state; ", names,

@@ -5,6 +5,7 @@
  *   put ID HEX     writes a row
  *   fill A B M     writes the rows from A to B - 1, which are equal if their numbers are equal modulo M
  *   timer          sets a timer that never fires
+ *   crash          ends the process, if the type is bad.Row
  *   clear          deletes all rows, and that timer
  *
  * -DINDEX_NAME='"NAME"' adds an index of the rows' bytes, and -DUNIQUE=true makes it unique.
@@ -21,6 +22,7 @@
 #endif
 
 static const char type[64] = "the type's placeholder";
+static const char *const volatile patched_type = type; /* so that the compiler assumes nothing about it */
 static const char descriptors[16384] = "the descriptors' placeholder";
 
 #ifdef INDEX_NAME
@@ -75,6 +77,8 @@ static int rows_apply(struct lockstep_state *state, struct lockstep_bytes comman
     const char *text = lockstep_string(state, command);
     if (strncmp(text, "put ", 4) == 0) return rows_put(state, text + 4);
     if (strncmp(text, "fill ", 5) == 0) return rows_fill(state, text + 5);
+
+    if (strcmp(text, "crash") == 0 && strcmp(patched_type, "bad.Row") == 0) abort();
 
     if (strcmp(text, "timer") == 0) {
         lockstep_timer_set(state, command, LOCKSTEP_NEVER, command);
