@@ -188,9 +188,10 @@ static int action_confirm(struct action *a)
         code = cli_confirm(a->cli, CONFIRM, a->node->cluster);
     }
 
-    /* Accept only what the plan has shown. */
+    /* Accept only what the plan has shown. A leader of 0.6 does not tell its risks apart. */
     if (plan->pause_ms != 0) a->request.pause_ms_max = 0;
-    if (plan->has_risks) a->request.stop_for_risks = false;
+    if (plan->has_risks) a->request.accepted_risks |= plan->risks;
+    if (plan->has_risks && plan->risks == 0) a->request.stop_for_risks = false;
     if (plan->has_drawbacks) a->request.stop_for_drawbacks = false;
     if (!is_about_dry_run) a->request.confirmed = true;
 

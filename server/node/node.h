@@ -398,6 +398,7 @@ struct node_machine_request {
     bool is_forced;           /* UPGRADE, CONFIGURED: check neither pending work nor rows */
     uint32_t pause_ms_max;    /* UPGRADE, CONFIGURED: a longer pause needs confirmation; 0 = no limit */
     bool stops_for_risks;     /* UPGRADE, CONFIGURED: a risk to data needs confirmation */
+    uint64_t accepted_risks;  /* the `risks` of earlier results; these do not stop the request again */
     bool stops_for_drawbacks; /* UPGRADE, CONFIGURED: so does any other warning that has to come beforehand */
     bool is_of_shard;         /* UPGRADE, CONFIGURED, FINALIZE_UPGRADE: the caller knows that the cluster is a shard */
     log_position position;    /* SKIP */
@@ -418,6 +419,7 @@ struct node_machine_result {
     bool done;
     bool needs_confirmation;       /* with EINVAL: the same request with `confirmed` would be carried out */
     uint64_t pause_ms;             /* with needs_confirmation: the pause, if it exceeds pause_ms_max */
+    uint64_t risks;                /* with has_risks: see accepted_risks */
     bool has_risks, has_drawbacks; /* with needs_confirmation: the request stops for these, and `text` has them */
     raft_index index;              /* UPGRADE, CONFIGURED, when done: of the entry that activated the version */
     uint32_t key_retention_s;      /* KEY_RETENTION, when done */

@@ -87,18 +87,19 @@ static void index_plan_report_build(const struct compared_versions *versions, co
 
     enum finding_level level = FINDING_NOTE;
     const char *meanwhile = "calls that read it wait or fail";
+    const char *advice = "";
     if (index->is_unique != 0 && outlook->is_old_runtime) {
         level = versions->is_rollback ? FINDING_DRAWBACK : FINDING_RISK;
         meanwhile = "calls that read it fail, and this plugin of lockstep 0.6 accepts duplicates";
     } else if (index->is_unique != 0) {
         level = FINDING_DRAWBACK;
-        meanwhile = "calls that read it or add a key to it wait or fail; to avoid that, first deploy it as an ordinary "
-                    "index";
+        meanwhile = "calls that read it or add a key to it wait or fail";
+        if (!versions->is_rollback) advice = "; to avoid that, first deploy it as an ordinary index";
     }
 
-    findings_add(findings, level, "the new %sindex %s.%s %s, and must be built from %s; until then, %s",
+    findings_add(findings, level, "the new %sindex %s.%s %s, and must be built from %s; until then, %s%s",
                  index->is_unique != 0 ? "unique " : "", table->name, index->name, size,
-                 finding_count(row_count, "row").text, meanwhile);
+                 finding_count(row_count, "row").text, meanwhile, advice);
 }
 
 static void index_plan_report_deletions(const struct compared_versions *versions, const struct declared_table *old,

@@ -4,6 +4,7 @@
 import itertools
 import json
 import os
+import pty
 import re
 import shlex
 import subprocess
@@ -204,6 +205,28 @@ class Rows(PlanCase):
 
         for flags in ([], ["--force"]):
             self.assertIn("would misread 1 row (row/a): bad.Row.a", self.upgrade(old, *flags, code=5))
+
+    def test_a_confirmation_covers_only_the_risks_that_were_shown(self):
+        old, new = self.version(text="int64 a = 1; int64 b = 2;"), self.version(text="sint64 a = 1; sint64 b = 2;")
+        self.start(old)
+        self.put(old, "a: 1")
+
+        terminal, other_end = pty.openpty()
+        self.addCleanup(os.close, terminal)
+        self.addCleanup(os.close, other_end)
+        words = [settings.PROGRAM, "machine", "upgrade", new.path, "--to", self.nodes["n1"].address]
+        upgrade = self.enterContext(subprocess.Popen(words, stdin=other_end, stdout=subprocess.PIPE, text=True))
+        self.addCleanup(upgrade.kill)
+        self.assertIn("t.Row.a changes", upgrade.stdout.readline())
+
+        # The known risk gets more rows, and a new one appears.
+        self.put(old, "a: 1", "0")
+        self.put(old, "b: 1", "b")
+        os.write(terminal, b"system\nsystem\n")
+        shown = upgrade.stdout.read()
+
+        self.assertEqual(upgrade.wait(), 0)
+        self.assertRegex(shown, "(?s)^to continue.*t.Row.b changes[^\n]*\nto continue[^\n]*active from")
 
     def test_the_plan_says_what_was_not_compared(self):
         text = "google.protobuf.Any a = 1; | message Reminder { %s cents = 1; }"

@@ -90,6 +90,7 @@ static void change_machine_answer(struct call *call, struct node_machine_result 
     response.text = result->text;
     response.pause_ms = result->pause_ms;
     response.has_risks = result->has_risks;
+    response.risks = result->risks;
     response.has_drawbacks = result->has_drawbacks;
     response.index = result->index;
     response.offset = result->offset;
@@ -136,6 +137,7 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
                                            .is_forced = message->force,
                                            .pause_ms_max = message->pause_ms_max,
                                            .stops_for_risks = message->stop_for_risks,
+                                           .accepted_risks = message->accepted_risks,
                                            .stops_for_drawbacks = message->stop_for_drawbacks,
                                            .is_of_shard = message->of_shard,
                                            .position = message->position,

@@ -7,11 +7,13 @@
  * The new version counts from its machine-change entry on. If the machine is halted, it counts from that place (X5).
  * The leader skips no command meanwhile, so a version that fails under load is halted at one command and stays there.
  * Until that entry is in the log nothing has changed, so an upgrade may be given up at any step. */
+#include <ctype.h>
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 
+#include "base/crc32c.h"
 #include "base/text.h"
 #include "server/node/apply/machine.h"
 #include "server/node/apply/reports.h"
@@ -219,6 +221,25 @@ static double upgrade_pause_seconds(const struct node_upgrade *u)
     return (double)u->pause_ns / (1000 * NODE_MS);
 }
 
+/* A Bloom filter of the lines. The dry run is repeated after a confirmation, and the state has changed by then. So numbers
+ * and the examples in parentheses do not count. */
+static uint64_t upgrade_summarize_risks(const char *lines)
+{
+    uint64_t bits = 0;
+    for (const char *at = lines; *at == '\n';) {
+        uint32_t hash = 0;
+        bool is_example = false;
+        for (at++; *at != 0 && *at != '\n'; at++) {
+            if (*at == '(' || *at == ')') is_example = *at == '(';
+            if (!is_example && isalpha((unsigned char)*at)) hash = 31 * hash + (unsigned char)*at;
+        }
+
+        hash = crc32c(&hash, sizeof hash);
+        for (int i = 0; i < 3; i++) bits |= UINT64_C(1) << (hash >> 6 * i & 63);
+    }
+    return bits;
+}
+
 /* Ends the upgrade if the pause or a finding needs confirmation, and returns whether it has. One plan has all of them,
  * so the operator is asked only once. */
 static bool upgrade_stop_for_confirmation(struct requests *requests)
@@ -238,7 +259,8 @@ static bool upgrade_stop_for_confirmation(struct requests *requests)
             upgrade_pause_seconds(u));
     }
 
-    u->result.has_risks = u->request.stops_for_risks && details->risks[0] != 0;
+    u->result.risks = upgrade_summarize_risks(details->risks);
+    u->result.has_risks = u->request.stops_for_risks && (u->result.risks & ~u->request.accepted_risks) != 0;
     u->result.has_drawbacks =
         u->request.stops_for_drawbacks && details->drawbacks[0] != 0 && (!is_rollback || u->result.has_risks);
     text_append(plan, sizeof plan, "%s%s", u->result.has_risks ? details->risks : "",
