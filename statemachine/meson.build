@@ -44,6 +44,7 @@ lib_statemachine = static_library(
   'comparison/findings.c',
   'comparison/index_plan.c',
   'comparison/misreadings.c',
+  'comparison/names.c',
   'comparison/suspects.c',
   'comparison/type_pairs.c',
   'map/hashed.c',

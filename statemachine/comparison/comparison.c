@@ -237,12 +237,28 @@ static void comparison_report_adopted_tables(const struct comparison *comparison
     }
 }
 
+/* Nothing can tell a new name from a new meaning, so the operator hears of that assumption. */
+static void comparison_report_renames(const struct comparison *comparison, struct findings *findings)
+{
+    char list[FINDING_BYTES / 2] = "";
+    for (const struct type_pair *pair = comparison->pairs.first; pair != nullptr; pair = pair->next)
+        for (const struct field_pair *field = pair->fields;
+             field != nullptr && field < pair->fields + pair->field_count; field++)
+            if (field->renamed_from.size > 0)
+                text_append(list, sizeof list, "%s%.*s to %.*s in %.*s", list[0] != 0 ? ", " : "",
+                            SLICE_WHOLE(field->renamed_from), SLICE_WHOLE(field->renamed_to),
+                            SLICE_WHOLE(pair->new_name));
+
+    if (list[0] != 0) findings_add(findings, FINDING_NOTE, "stored values stay under their new names: %s", list);
+}
+
 void comparison_report(struct comparison *comparison, uint64_t work_count, struct findings *findings)
 {
     const struct misreadings *misreadings = &comparison->misreadings;
     comparison_report_tables(&comparison->versions, findings);
     for (size_t i = 0; i < misreadings->count; i++) comparison_report_misreading(&misreadings->items[i], findings);
 
+    comparison_report_renames(comparison, findings);
     comparison_report_adopted_tables(comparison, findings);
     if (misreadings->omission.text[0] != 0) findings_add(findings, FINDING_NOTE, "%s", misreadings->omission.text);
     comparison_report_untyped(comparison, work_count, findings);

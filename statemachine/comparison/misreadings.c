@@ -210,8 +210,9 @@ static void field_examine_scalar(const struct examined_field *at, enum lockstep_
         field->new_enum.descriptor.size == 0 || message_enum_name(&field->new_enum, (int32_t)bits).size > 0;
 
     /* Nothing says which value of an enum stands for true. */
-    const bool was_flag = field->old.kind == MESSAGE_BOOL && field->new.kind == MESSAGE_ENUM;
-    if (type != kind_wire_type(field->new.kind) || !is_equal || !is_named || was_flag) field_report_unreadable(at);
+    const bool swaps_flag = (field->old.kind == MESSAGE_BOOL && field->new.kind == MESSAGE_ENUM) ||
+                            (field->old.kind == MESSAGE_ENUM && field->new.kind == MESSAGE_BOOL);
+    if (type != kind_wire_type(field->new.kind) || !is_equal || !is_named || swaps_flag) field_report_unreadable(at);
 }
 
 static void field_examine_packed(const struct examined_field *at, enum lockstep_wire_type type,
@@ -306,6 +307,8 @@ static void field_examine_presence(const struct examined_field *at)
     /* proto3 does not store the first value of an enum. */
     if (field_is_suspected(at, SUSPECT_REQUIRED))
         field_report(at, SUSPECT_REQUIRED);
+    else if (field->retypes_default && message_field_has_default(&field->old))
+        field_report(at, SUSPECT_RETYPED);
     else if (field_is_suspected(at, SUSPECT_DEFAULT))
         field_report(at, SUSPECT_DEFAULT);
     else if (field_is_suspected(at, SUSPECT_ENUM_VALUE) && message_field_has_default(&field->old))

@@ -7,55 +7,19 @@
  * Source: "Updating A Message Type" in protobuf's language guide. */
 #include "statemachine/comparison/type_pairs.h"
 
-#include <ctype.h>
 #include <stdlib.h>
 #include <sys/param.h>
 
 #include "base/text.h"
+#include "statemachine/comparison/names.h"
 
 #define WELL_KNOWN_PACKAGE "google.protobuf."
 
-/* --- names --- */
-
-/* A change of the naming style, as from feeCents to fee_cents, does not make another name. */
-static bool names_are_alike(struct slice first, struct slice second)
-{
-    for (size_t i = 0, k = 0;; i++, k++) {
-        while (i < first.size && first.data[i] == '_') i++;
-        while (k < second.size && second.data[k] == '_') k++;
-
-        if (i == first.size || k == second.size) return i == first.size && k == second.size;
-        if (tolower((unsigned char)first.data[i]) != tolower((unsigned char)second.data[k])) return false;
-    }
-}
-
-/* Whether the longer name is the shorter one with a prefix, as ORDER_PAID is of PAID. */
-static bool names_differ_by_prefix(struct slice first, struct slice second)
-{
-    const struct slice longer = first.size > second.size ? first : second;
-    const struct slice shorter = first.size > second.size ? second : first;
-
-    for (size_t i = 0; i < longer.size; i++)
-        if (longer.data[i] == '_' &&
-            names_are_alike(slice_between(longer.data + i, longer.data + longer.size), shorter))
-            return true;
-    return false;
-}
+/* --- types --- */
 
 static bool type_is_well_known(struct slice name)
 {
     return slice_take(&name, WELL_KNOWN_PACKAGE);
-}
-
-/* Whether the names differ in more than their scope. */
-static bool type_is_renamed(struct slice old_name, struct slice new_name)
-{
-    const char *old_dot = memrchr(old_name.data, '.', old_name.size);
-    const char *new_dot = memrchr(new_name.data, '.', new_name.size);
-
-    return !names_are_alike(
-        slice_between(old_dot != nullptr ? old_dot + 1 : old_name.data, old_name.data + old_name.size),
-        slice_between(new_dot != nullptr ? new_dot + 1 : new_name.data, new_name.data + new_name.size));
 }
 
 /* Whether a field has switched between two types that exist side by side. Otherwise its type may have been renamed. */
@@ -73,6 +37,16 @@ static bool types_are_distinct(const struct type_pairs *pairs, struct slice old_
 static bool type_is_time(struct slice name)
 {
     return slice_is(name, WELL_KNOWN_PACKAGE "Timestamp") || slice_is(name, WELL_KNOWN_PACKAGE "Duration");
+}
+
+/* A similar name needs no mention. */
+static void field_pair_note_rename(struct field_pair *field, struct slice old_name, struct slice new_name)
+{
+    if (field->renamed_from.size > 0 || names_are_alike(old_name, new_name) || names_are_similar(old_name, new_name))
+        return;
+
+    field->renamed_from = old_name;
+    field->renamed_to = new_name;
 }
 
 /* --- enums --- */
@@ -157,7 +131,7 @@ static const struct message_enum_value *enum_values_find_namesake(const struct e
     if (found != nullptr) return found;
 
     for (const struct message_enum_value *value = values->items; value < values->items + values->count; value++) {
-        const bool is_similar = names_differ_by_prefix(value->name, other->name) ||
+        const bool is_similar = names_are_similar(value->name, other->name) ||
                                 names_are_alike(enum_value_stem(values, value), enum_value_stem(others, other));
         if (!is_similar || enum_values_find_name(others, value->name) != nullptr) continue;
 
@@ -172,11 +146,11 @@ static bool enum_may_rename_values(const struct type_pairs *pairs, const struct 
                                    const struct enum_values *old, const struct enum_values *new)
 {
     if (types_are_distinct(pairs, field->old.type, field->new.type)) return false;
-    if (old->count == new->count && !type_is_renamed(field->old.type, field->new.type)) return true;
+    if (old->count == new->count && !names_differ_beyond_scope(field->old.type, field->new.type)) return true;
 
     /* Nearly every enum has a namesake of an UNSPECIFIED. */
     for (const struct message_enum_value *value = old->items; value < old->items + old->count; value++) {
-        const bool is_unspecified = names_differ_by_prefix(value->name, slice_of("UNSPECIFIED")) && old->count > 1;
+        const bool is_unspecified = name_is_unspecified(value->name) && old->count > 1;
         if (!is_unspecified && enum_values_find_namesake(new, old, value) != nullptr) return true;
     }
     return false;
@@ -201,7 +175,10 @@ static void field_pair_list_changed_values(struct field_pair *field, const struc
 {
     for (const struct message_enum_value *value = old->items; value < old->items + old->count; value++) {
         const struct message_enum_value *successor = enum_values_find_number(new, value->number);
-        if (successor != nullptr && enum_value_keeps_meaning(old, new, value, successor, may_be_renamed)) continue;
+        if (successor != nullptr && enum_value_keeps_meaning(old, new, value, successor, may_be_renamed)) {
+            field_pair_note_rename(field, value->name, successor->name);
+            continue;
+        }
 
         field->changed_values[field->changed_value_count++] =
             (struct changed_value){value->number, value->name, successor != nullptr ? successor->name : slice_of("")};
@@ -295,6 +272,25 @@ struct compared_types {
 
 static struct type_pair *type_pairs_add(struct type_pairs *pairs, struct slice old_name, struct slice new_name);
 
+static bool type_pair_had_name(const struct type_pair *pair, struct slice name)
+{
+    for (const struct field_pair *field = pair->fields; field < pair->fields + pair->field_count; field++)
+        if (field->old.number != 0 && names_are_alike(field->old.name, name)) return true;
+    return false;
+}
+
+/* A field seems to be renamed. Returns the number of another one whose new name fits better, as fee_cents does for fee;
+ * 0 = there is none. */
+static uint32_t field_pair_find_better_successor(const struct type_pair *pair, const struct field_pair *field)
+{
+    if (names_are_similar(field->old.name, field->new.name)) return 0;
+
+    for (const struct field_pair *other = pair->fields; other < pair->fields + pair->field_count; other++)
+        if (names_are_similar(field->old.name, other->new.name) && !type_pair_had_name(pair, other->new.name))
+            return other->number;
+    return 0;
+}
+
 static void field_pair_compare_names(const struct compared_types *types, struct field_pair *field)
 {
     const struct type_pair *pair = types->pair;
@@ -307,7 +303,12 @@ static void field_pair_compare_names(const struct compared_types *types, struct 
             field->suspicions |= SUSPECT_MOVED;
     }
 
-    if (field->moved_to != 0 || (types->are_distinct && field->new.number != 0)) field->suspicions |= SUSPECT_MOVED;
+    const bool is_replaced = field->new.number != 0;
+    if (is_replaced && field->moved_to == 0) field->moved_to = field_pair_find_better_successor(pair, field);
+    if (field->moved_to != 0 || (is_replaced && types->are_distinct)) field->suspicions |= SUSPECT_MOVED;
+
+    if (is_replaced && (field->suspicions & SUSPECT_MOVED) == 0)
+        field_pair_note_rename(field, field->old.name, field->new.name);
 }
 
 static void field_pair_compare_oneofs(const struct type_pair *pair, struct field_pair *field)
@@ -367,6 +368,12 @@ static void field_pair_compare_types(struct type_pairs *pairs, struct field_pair
 
     if (!field_pair_keeps_values(field)) field->suspicions |= SUSPECT_RETYPED;
     if (field->old.is_repeated && !field->new.is_repeated) field->suspicions |= SUSPECT_SINGULAR;
+
+    /* A row has the first value of an enum without storing it, and only a number or an enum can still tell that. */
+    const bool is_text = field->new.kind == MESSAGE_STRING || field->new.kind == MESSAGE_BYTES;
+    if (old_enum.descriptor.size > 0 && (is_text || field->new.kind == MESSAGE_NESTED))
+        field->retypes_default = !name_is_unspecified(message_enum_name(&old_enum, field->default_value));
+
     if (field_pair_changes_default(field, &old_enum)) field->suspicions |= SUSPECT_DEFAULT;
 
     if (field->old.is_repeated && field_is_map(pairs->new, &field->new) && !field_is_map(pairs->old, &field->old))
@@ -489,7 +496,7 @@ static bool type_pair_renames_everything(const struct type_pair *pair)
 
         renamed_count++;
     }
-    return renamed_count > 1 && type_is_renamed(pair->old_name, pair->new_name);
+    return renamed_count > 1 && names_differ_beyond_scope(pair->old_name, pair->new_name);
 }
 
 /* Adds the pairs of the nested types, without comparing them yet. */

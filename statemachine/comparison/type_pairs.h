@@ -43,7 +43,9 @@ struct field_pair {
     struct message_type new_enum;
     struct changed_value *changed_values; /* sorted by number */
     size_t changed_value_count;
-    int32_t default_value; /* of the old enum */
+    int32_t default_value;                 /* of the old enum */
+    bool retypes_default;                  /* SUSPECT_RETYPED also affects the messages without the field */
+    struct slice renamed_from, renamed_to; /* of the field, or of a value of its enum; empty = nothing seems renamed */
 
     /* For misreadings.c: what the message with the number `message` has of this field. */
     struct field_usage {

@@ -176,7 +176,8 @@ bool runner_count_rows(struct runner *runner)
 
 /* --- comparing --- */
 
-void row_counts_find_losses(const struct row_counts *before, const struct row_counts *after, char *ret, size_t capacity)
+void row_counts_find_losses(const struct row_counts *before, const struct row_counts *after, bool is_rollback,
+                            char *ret, size_t capacity)
 {
     enum { SHOWN_TABLES_MAX = 10, SHOWN_NAME_BYTES = 64 };
     const uint64_t table_count = MIN(before->table_count, (uint64_t)ROW_COUNTS_TABLES_MAX);
@@ -190,7 +191,8 @@ void row_counts_find_losses(const struct row_counts *before, const struct row_co
     for (const struct table_count *old = before->tables; old < before->tables + table_count; old++) {
         const struct table_count *kept = row_counts_find_table(after, old->name, &next);
         const uint64_t rows = kept != NULL ? kept->rows : 0;
-        if (rows >= old->rows) continue;
+        const bool is_only_unseen = kept == NULL && is_rollback && after->keys + old->rows > before->keys;
+        if (rows >= old->rows || is_only_unseen) continue;
 
         loss_count++;
         if (loss_count > SHOWN_TABLES_MAX) continue;

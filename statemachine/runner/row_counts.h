@@ -20,9 +20,10 @@ struct row_counts {
 };
 
 /* Compare the rows of each table, or the keys if `before` has no tables. Neither has a failure.
+ * is_rollback  a table that `after` lacks is no loss then, if the map has kept enough keys for its rows
  * ret  the places that have lost rows, such as "orders from 1,000 to 0", or "" if there is none
  * Any thread. Takes linear time if the tables keep their order. */
-void row_counts_find_losses(const struct row_counts *before, const struct row_counts *after, char *ret,
-                            size_t capacity);
+void row_counts_find_losses(const struct row_counts *before, const struct row_counts *after, bool is_rollback,
+                            char *ret, size_t capacity);
 
 #endif

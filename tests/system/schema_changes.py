@@ -168,9 +168,17 @@ HARMFUL = [
            "reads PAID as OPEN", back="reads OPEN as PAID", unlike_buf=NAMES),
     Change("an enum is replaced", STATUS, "Role s = 1; | enum Role { ADMIN = 0; GUEST = 1; }", "s: PAID",
            "reads PAID as GUEST", back="reads GUEST as PAID"),
-    Change("a flag becomes an enum", "bool s = 1;", STATUS, "s: true", "from bool to t.Status"),
+    Change("a flag becomes an enum", "bool s = 1;", STATUS, "s: true", "from bool to t.Status",
+           back="from t.Status to bool"),
     Change("a time becomes a date", "google.protobuf.Timestamp a = 1;", "D a = 1; | message D { int64 year = 1; }",
            "a { seconds: 1 }", "seconds is read as year", back="year is read as seconds"),
+    Change("an enum value is respelled and moves", CANCELLED.replace("CANCELLED", "CANCELED"),
+           CANCELLED.replace("CANCELLED = 2;", "SENT = 2; CANCELLED = 3;"), "s: CANCELED", "reads CANCELED as SENT",
+           "s: CANCELLED", "loses the value CANCELLED", unlike_buf=NAMES),
+    Change("fields get a suffix and are exchanged", "int64 fee = 1; int64 refund = 2;",
+           "int64 refund_cents = 1; int64 fee_cents = 2;", "fee: 5", "t.Row.fee moves from number 1 to 2",
+           back="t.Row.refund_cents moves from number 1 to 2", unlike_buf=NAMES),
+    Change("an unstored enum value becomes a string", STATUS, "string s = 1;", "", "from t.Status to string"),
 ]
 # fmt: on
 

@@ -200,7 +200,7 @@ class Rows(PlanCase):
         self.start(old, sections={"runner": {"on_fault": "stop"}})
         self.upgrade(bad)
         self.put(bad, "a: 25")
-        process.run([settings.PROGRAM, "propose", "crash", "--timeout", "1s", "--to", self.nodes["n1"].address])
+        process.run(self.command("propose", "crash", "--timeout", "1s"))
         self.wait(lambda: "is halted at command" in self.nodes["n1"].output.read_text())
 
         for flags in ([], ["--force"]):
@@ -214,7 +214,7 @@ class Rows(PlanCase):
         terminal, other_end = pty.openpty()
         self.addCleanup(os.close, terminal)
         self.addCleanup(os.close, other_end)
-        words = [settings.PROGRAM, "machine", "upgrade", new.path, "--to", self.nodes["n1"].address]
+        words = self.command("machine", "upgrade", new.path)
         upgrade = self.enterContext(subprocess.Popen(words, stdin=other_end, stdout=subprocess.PIPE, text=True))
         self.addCleanup(upgrade.kill)
         self.assertIn("t.Row.a changes", upgrade.stdout.readline())
@@ -229,13 +229,14 @@ class Rows(PlanCase):
         self.assertRegex(shown, "(?s)^to continue.*t.Row.b changes[^\n]*\nto continue[^\n]*active from")
 
     def test_the_plan_says_what_was_not_compared(self):
-        text = "google.protobuf.Any a = 1; | message Reminder { %s cents = 1; }"
-        old, new = self.version(text=text % "int64"), self.version(text=text % "double")
+        text = "google.protobuf.Any a = 1; string %s = 2; | message Reminder { %s cents = 1; }"
+        old, new = self.version(text=text % ("mail", "int64")), self.version(text=text % ("phone", "double"))
         self.start(old)
         self.put(old, 'a { type_url: "example.com/other.Thing" }')
         self.lockstep("propose", "timer")
 
         shown = self.upgrade(new)
+        self.assertIn("note: stored values stay under their new names: mail to phone in t.Row", shown)
         self.assertIn("note: other.Thing, as in row/a, was not compared", shown)
         self.assertRegex(shown, "note: the payloads of timers and jobs were not compared.* t.Reminder.cents changes")
 

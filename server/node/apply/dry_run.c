@@ -400,7 +400,8 @@ static bool dry_run_has_compared(struct apply *apply)
     }
 
     if (is_comparable && t->changes_state) {
-        details->is_counting = !dry_run_plan_add_losses(details, t->original, t->candidate);
+        details->is_counting = !dry_run_plan_add_losses(details, t->original, t->candidate,
+                                                        node_version_is_rollback(apply, &t->report.id));
         if (details->is_counting) return false;
     } else if (t->original_why[0] != 0) {
         details->is_counting = false;
@@ -606,7 +607,8 @@ static void dry_run_child_ended(struct apply *apply, const struct child *child)
     const char *prefix = "";
     if (child == t->reader)
         prefix = "the file cannot read its own snapshot: ";
-    else if (t->details.is_counting && (child->channel.board->flags & RUNNER_COUNTED) == 0)
+    else if (t->details.is_counting && (child->channel.board->flags & RUNNER_COUNTED) == 0 &&
+             !fault_is_refusal(child->fault))
         prefix = "the file fails in tables() while its rows are counted (--force with --confirm skips that): ";
     else if (child->fault.call == CALL_RESTORE && !fault_is_refusal(child->fault))
         prefix = "the file cannot read the active version's state: ";

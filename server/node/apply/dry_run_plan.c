@@ -28,7 +28,8 @@ bool dry_run_plan_get_declarations(struct child *original)
     return dry_run_child_delivers(original, &original->channel.board->declarations_wanted, RUNNER_DECLARED);
 }
 
-bool dry_run_plan_add_losses(struct dry_run_details *details, struct child *original, struct child *candidate)
+bool dry_run_plan_add_losses(struct dry_run_details *details, struct child *original, struct child *candidate,
+                             bool is_rollback)
 {
     const bool has_before = dry_run_child_delivers(original, &original->channel.board->counts_wanted, RUNNER_COUNTED);
     const bool has_after = dry_run_child_delivers(candidate, &candidate->channel.board->counts_wanted, RUNNER_COUNTED);
@@ -44,7 +45,7 @@ bool dry_run_plan_add_losses(struct dry_run_details *details, struct child *orig
     }
 
     char losses[1024];
-    row_counts_find_losses(before, after, losses, sizeof losses);
+    row_counts_find_losses(before, after, is_rollback, losses, sizeof losses);
     if (losses[0] != 0) DRY_RUN_NOTE(details->risks, "this upgrade deletes data: %s", losses);
     return true;
 }

@@ -17,7 +17,8 @@
 bool dry_run_plan_get_declarations(struct child *original);
 
 /* Add the tables that have fewer rows in the candidate. */
-bool dry_run_plan_add_losses(struct dry_run_details *details, struct child *original, struct child *candidate);
+bool dry_run_plan_add_losses(struct dry_run_details *details, struct child *original, struct child *candidate,
+                             bool is_rollback);
 
 /* Add the result of the candidate's comparison, if it has got declarations. */
 bool dry_run_plan_add_findings(struct dry_run_details *details, const struct child *candidate);

@@ -283,7 +283,7 @@ TEST(the_dry_run_rejects_a_duplicate_that_the_first_steps_find)
     items_fill(LARGE);
     ck_assert_int_eq(PUT(3, .code = 2), 0);
     items_upgrade(CODE);
-    ck_assert_str_eq(items_dry_run(), "item/0001 and item/0003 have the same key in the unique index item.code");
+    expect_text(items_dry_run(), "item/0001 and item/0003 have the same key in the unique index item.code;");
 }
 
 TEST(the_dry_run_names_the_first_duplicate_of_a_large_table_and_counts_the_others)
@@ -292,9 +292,8 @@ TEST(the_dry_run_names_the_first_duplicate_of_a_large_table_and_counts_the_other
     for (unsigned id = LARGE; id < LARGE + 3; id++) ck_assert_int_eq(PUT(id, .code = LARGE - 1), 0);
 
     items_upgrade(CODE);
-    ck_assert_str_eq(items_dry_run(),
-                     "item/2398 and item/2400 have the same key in the unique index item.code, and the "
-                     "table has 2 more duplicates");
+    expect_text(items_dry_run(), "item/2398 and item/2400 have the same key in the unique index item.code, and the "
+                                 "table has 2 more duplicates");
 }
 
 TEST(duplicates_do_not_prevent_a_rollback)

@@ -141,7 +141,8 @@ static bool check_end_table(struct check_step *step, const struct checked_table 
 
     /* A rollback may be urgent, and loses nothing by the duplicates. */
     duplicates_end_table(duplicates);
-    return duplicates->why[0] == 0 || engine->is_rollback || reason_format(step->why, "%s", duplicates->why);
+    return duplicates->why[0] == 0 || engine->is_rollback ||
+           reason_format(step->why, "%s; repair them first, or add --force", duplicates->why);
 }
 
 /* Check the next rows of the current table. false = see `why`. */
