@@ -296,7 +296,7 @@ static int caller_run(struct cli *cli)
         return cli_fail(cli, EXIT_USAGE, "--idempotency-key", "give the method and the request as arguments",
                         "a key belongs to one call");
 
-    if (cli->word_count < 2)
+    if (cli->word_count == 1)
         rc = cli_reject_ignored_file(cli, "pass - after the method to send its lines, or '{}' for an empty request");
     if (rc == EXIT_OK) rc = cli_connect(cli, &caller.client);
     if (rc != EXIT_OK) return rc;

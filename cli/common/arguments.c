@@ -257,7 +257,9 @@ int cli_reject_ignored_file(const struct cli *cli, const char *advice)
     const bool is_file = fstat(STDIN_FILENO, &input) == 0 && S_ISREG(input.st_mode) && input.st_size > 0;
     if (!is_file || lseek(STDIN_FILENO, 0, SEEK_CUR) != 0) return EXIT_OK;
 
-    return cli_fail(cli, EXIT_USAGE, cli->command->name, advice, "the file on standard input would be ignored");
+    char advices[256];
+    text_format(advices, sizeof advices, "%s; if the file is meant for another command, add </dev/null", advice);
+    return cli_fail(cli, EXIT_USAGE, cli->command->name, advices, "the file on standard input would be ignored");
 }
 
 int cli_confirm(const struct cli *cli, int flag, const char *cluster)

@@ -95,13 +95,14 @@ class Streams(TextCase):
 
         self.file("input").write_text("a\nb\n")
         self.file("empty").touch()
-        commands = ["call Fill", "call", "ask order/1 place", "show order/1 total", "config check"]
+        commands = ["call Fill", "ask order/1 place", "show order/1 total", "config check"]
         for words in *commands, 'machine test "$1"', "machine replay":
             code, _, errors = run(f'"$0" {words} <input')
             self.assertEqual((code, "would be ignored" in errors), (2, True), errors)
 
         for script in (
             '"$0" call Fill <empty',
+            '"$0" call <input',
             '"$0" call Fill {} <input',
             'cat input | "$0" call Fill',
             'while read -r line; do "$0" call Fill; done <input',
