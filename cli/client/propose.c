@@ -519,6 +519,9 @@ static int propose_input(const struct cli *cli, struct lockstep_client *client, 
 {
     if (cli->values[WHOLE] != NULL) return propose_one(cli, client, key);
 
+    /* A producer may start before the cluster, which is needed only once there is input. */
+    if (cli->values[LINES] != NULL) (void)poll(&(struct pollfd){.fd = STDIN_FILENO, .events = POLLIN}, 1, -1);
+
     /* A line of an SQL script can be valid alone and mean something else, such as a DELETE without its WHERE. */
     struct lockstep_result result;
     struct lockstep_status status;
