@@ -123,8 +123,8 @@ static bool cli_retry_is_futile(const struct cli *cli, const struct lockstep_res
     if (!cli_has_dated_key(cli) || result->error == 0) return false;
     if (result->fate != LOCKSTEP_UNKNOWN && result->fate != LOCKSTEP_NOT_APPENDED) return false;
 
-    return cli_error_exit(result->error) != EXIT_NOT_READY && result->error != LOCKSTEP_EUNREACHABLE &&
-           result->error != LOCKSTEP_EUNKNOWN;
+    const int code = cli_error_exit(result->error);
+    return code == EXIT_REFUSED || code == EXIT_USAGE || result->error == LOCKSTEP_EHANDSHAKE;
 }
 
 int cli_exit_of_command(const struct cli *cli, const struct lockstep_result *result)
