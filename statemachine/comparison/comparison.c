@@ -19,6 +19,7 @@ struct comparison {
     struct misreadings misreadings;
     struct type_pair *row_types[LOCKSTEP_TABLES_MAX]; /* of the new version's tables; NULL = it has no suspect */
     struct hash_set converted;                        /* the keys in those tables that convert() has written */
+    bool has_new_rows;                                /* among those */
 
     size_t table; /* among those of the new version */
     size_t cursor_bytes;
@@ -82,6 +83,7 @@ void comparison_note_write(struct comparison *comparison, struct lockstep_bytes 
 
         const bool is_first_write = hash_set_add(&comparison->converted, XXH3_64bits(key.at, key.count));
         const struct examined_row row = examined_row_of(key, old_value, ROW_BEFORE_CONVERT);
+        comparison->has_new_rows |= is_first_write && old_value.at == nullptr;
         if (is_first_write && old_value.at != nullptr)
             misreadings_examine(&comparison->misreadings, comparison->row_types[i], &row);
     }
@@ -186,12 +188,16 @@ static void comparison_report_untyped(struct comparison *comparison, uint64_t wo
 
 /* --- the result --- */
 
-static void comparison_report_misreading(const struct misreading *item, struct findings *findings)
+static void comparison_report_misreading(const struct comparison *comparison, const struct misreading *item,
+                                         struct findings *findings)
 {
     const struct finding rows = finding_count(item->row_count, "row");
     const char *such_as = item->row_count > 1 ? "such as " : "";
 
-    if (item->is_converted && item->converted_difference != 0)
+    /* Values that have only moved to other keys are misread, too. */
+    const bool is_unchanged = item->row_difference == 0 || (comparison->has_new_rows && item->value_difference == 0);
+
+    if (item->is_converted && !is_unchanged)
         findings_add(findings, FINDING_DRAWBACK, "make sure that convert() has handled this in %s (%s%s): %s",
                      rows.text, such_as, item->first_key, item->change.text);
     else
@@ -256,7 +262,8 @@ void comparison_report(struct comparison *comparison, uint64_t work_count, struc
 {
     const struct misreadings *misreadings = &comparison->misreadings;
     comparison_report_tables(&comparison->versions, findings);
-    for (size_t i = 0; i < misreadings->count; i++) comparison_report_misreading(&misreadings->items[i], findings);
+    for (size_t i = 0; i < misreadings->count; i++)
+        comparison_report_misreading(comparison, &misreadings->items[i], findings);
 
     comparison_report_renames(comparison, findings);
     comparison_report_adopted_tables(comparison, findings);

@@ -146,7 +146,9 @@ static void misreadings_add(struct misreadings *misreadings, const struct suspec
     if (stage != ROW_UNTOUCHED) {
         const struct lockstep_wire_field *item = &misreadings->item;
         const uint64_t hash = XXH3_64bits_withSeed(item->bytes, item->count, item->value + item->type);
-        found->converted_difference += stage == ROW_BEFORE_CONVERT ? hash : 0 - hash;
+        const uint64_t row_hash = XXH3_64bits_withSeed(misreadings->row->key.data, misreadings->row->key.size, hash);
+        found->value_difference += stage == ROW_BEFORE_CONVERT ? hash : 0 - hash;
+        found->row_difference += stage == ROW_BEFORE_CONVERT ? row_hash : 0 - row_hash;
     }
 
     if (stage != ROW_AFTER_CONVERT && found->last_row != misreadings->row_number) found->row_count++;

@@ -29,7 +29,8 @@ struct misreading {
     char first_key[80];
     uint64_t row_count, last_row;
     /* The hashes of the affected values before convert(), minus those after it. 0 = it has left them as they were. */
-    uint64_t converted_difference;
+    uint64_t value_difference;
+    uint64_t row_difference; /* the same for the values together with their rows' keys */
 };
 
 /* Begin with `pairs` and zeros. */

@@ -130,12 +130,19 @@ static const struct message_enum_value *enum_values_find_namesake(const struct e
     const struct message_enum_value *found = enum_values_find_name(values, other->name);
     if (found != nullptr) return found;
 
+    /* Of S_PAID and S_NOT_PAID, the former is closer to PAID. */
+    size_t closest = SIZE_MAX;
     for (const struct message_enum_value *value = values->items; value < values->items + values->count; value++) {
-        const bool is_similar = names_are_similar(value->name, other->name) ||
-                                names_are_alike(enum_value_stem(values, value), enum_value_stem(others, other));
-        if (!is_similar || enum_values_find_name(others, value->name) != nullptr) continue;
+        const bool has_same_stem = names_are_alike(enum_value_stem(values, value), enum_value_stem(others, other));
+        if (!has_same_stem && !names_are_similar(value->name, other->name)) continue;
+        if (enum_values_find_name(others, value->name) != nullptr) continue;
 
-        if (found == nullptr || value->number == other->number) found = value;
+        const size_t longer = MAX(value->name.size, other->name.size);
+        const size_t distance = has_same_stem ? 0 : longer - MIN(value->name.size, other->name.size);
+        if (distance > closest || (distance == closest && value->number != other->number)) continue;
+
+        found = value;
+        closest = distance;
     }
     return found;
 }
@@ -279,14 +286,15 @@ static bool type_pair_had_name(const struct type_pair *pair, struct slice name)
     return false;
 }
 
-/* A field seems to be renamed. Returns the number of another one whose new name fits better, as fee_cents does for fee;
+/* A field seems to be renamed. Returns the number of another old one whose new name fits better, as fee_cents does for fee;
  * 0 = there is none. */
 static uint32_t field_pair_find_better_successor(const struct type_pair *pair, const struct field_pair *field)
 {
     if (names_are_similar(field->old.name, field->new.name)) return 0;
 
     for (const struct field_pair *other = pair->fields; other < pair->fields + pair->field_count; other++)
-        if (names_are_similar(field->old.name, other->new.name) && !type_pair_had_name(pair, other->new.name))
+        if (other->old.number != 0 && names_are_similar(field->old.name, other->new.name) &&
+            !type_pair_had_name(pair, other->new.name))
             return other->number;
     return 0;
 }
@@ -492,7 +500,8 @@ static bool type_pair_renames_everything(const struct type_pair *pair)
     size_t renamed_count = 0;
     for (const struct field_pair *field = pair->fields; field < pair->fields + pair->field_count; field++) {
         if (field->old.number == 0 || field->new.number == 0) continue;
-        if (names_are_alike(field->old.name, field->new.name)) return false;
+        if (names_are_alike(field->old.name, field->new.name) || names_are_similar(field->old.name, field->new.name))
+            return false;
 
         renamed_count++;
     }

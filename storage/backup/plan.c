@@ -219,7 +219,7 @@ static int plan_give_change(struct plan_reading *r, const struct archive_change 
     configuration_end_joint(&next);
     record->newest = (struct machine_change){
         .kind = change->is.kind,
-        .has_gone_back = change->is.kind == MACHINE_CHANGE_SKIP ? record->newest.has_gone_back : 0,
+        .has_gone_back = configuration_can_record_direction(&next) ? change->is.has_gone_back : 0,
         .index = base->index + 1,
         .previous = record->newest.index,
         .at = change->is.at};

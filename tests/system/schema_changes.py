@@ -49,6 +49,11 @@ HARMLESS = [
     Change("fields are reordered", "int32 a = 1; string b = 2;", "string b = 2; int32 a = 1;", 'a: 1 b: "x"'),
     Change("a message is renamed", "A a = 1; | message A { int32 x = 1; }", "B a = 1; | message B { int32 y = 1; }",
            "a { x: 1 }", unlike_buf=STRUCTURE),
+    Change("a message and all its fields are renamed", "A a = 1; | message A { int64 amount = 1; string unit = 2; }",
+           "B a = 1; | message B { int64 amount_cents = 1; string unit_code = 2; }", "a { amount: 1 }",
+           unlike_buf=STRUCTURE),
+    Change("a field is renamed beside a similar new one", "string user = 1;",
+           "string owner = 1; string user_agent = 2;", 'user: "ada"'),
     Change("the package is renamed", STATUS, STATUS, "s: PAID", new_package="t.v2", unlike_buf=STRUCTURE),
     Change("a message is copied", "A a = 1; | message A { int32 x = 1; }",
            "B a = 1; | message A { int32 x = 1; } message B { int32 x = 1; }", "a { x: 1 }", unlike_buf=STRUCTURE),
@@ -179,6 +184,9 @@ HARMFUL = [
            "int64 refund_cents = 1; int64 fee_cents = 2;", "fee: 5", "t.Row.fee moves from number 1 to 2",
            back="t.Row.refund_cents moves from number 1 to 2", unlike_buf=NAMES),
     Change("an unstored enum value becomes a string", STATUS, "string s = 1;", "", "from t.Status to string"),
+    Change("similar enum values get a prefix and move", "S s = 1; | enum S { NOT_PAID = 0; PAID = 1; }",
+           "S s = 1; | enum S { UNSPECIFIED = 0; S_NOT_PAID = 1; S_PAID = 2; }", "s: PAID", "reads PAID as S_NOT_PAID",
+           back="reads S_NOT_PAID as PAID", unlike_buf=NAMES),
 ]
 # fmt: on
 

@@ -231,7 +231,9 @@ static uint64_t upgrade_summarize_risks(const char *lines)
         bool is_example = false;
         for (at++; *at != 0 && *at != '\n'; at++) {
             if (*at == '(' || *at == ')') is_example = *at == '(';
-            if (!is_example && isalpha((unsigned char)*at)) hash = 31 * hash + (unsigned char)*at;
+            const bool is_in_name =
+                isalpha((unsigned char)*at) || (isdigit((unsigned char)*at) && isalpha((unsigned char)at[-1]));
+            if (!is_example && is_in_name) hash = 31 * hash + (unsigned char)*at;
         }
 
         hash = crc32c(&hash, sizeof hash);
