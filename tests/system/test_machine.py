@@ -920,7 +920,7 @@ class OtherComputers(BankCase):
             f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":{self.second.stat().st_size},'
             '"dry_run":false,"of_shard":false,"force":false,"pause_ms_max":2000,'
             '"stop_for_risks":true,"stop_for_drawbacks":true,"key_retention_s":0,"member":"",'
-            '"accepted_risks":"?0"?}'
+            '"accepted_risks":"0000000000000000"}'
         )
         self.lockstep(
             "machine", "upgrade", self.first, *operator.flags(), prefix=leader.prefix, to=leader.client_endpoint
