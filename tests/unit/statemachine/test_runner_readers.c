@@ -9,6 +9,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <sys/time.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -64,11 +65,23 @@ static void counter_close(void *machine)
     (void)machine;
 }
 
+/* Let the reader's timeout, if it has one, run out now. A short one could end a slow reader before it gets here. */
+_Noreturn static void counter_hang(void)
+{
+    struct itimerval alarm;
+    if (getitimer(ITIMER_REAL, &alarm) == 0 && timerisset(&alarm.it_value)) {
+        alarm.it_value = (struct timeval){.tv_usec = 1000};
+        (void)setitimer(ITIMER_REAL, &alarm, NULL);
+    }
+
+    for (;;) pause();
+}
+
 static void counter_misbehave(const char *word)
 {
     if (strcmp(word, "crash") == 0) raise(SIGKILL);
     if (strcmp(word, "exit") == 0) _exit(0);
-    while (strcmp(word, "hang") == 0) pause();
+    if (strcmp(word, "hang") == 0) counter_hang();
     if (strcmp(word, "scribble") != 0) return;
 
     struct mailbox *answers = &runner_channel(rig.runner)->answers;
@@ -310,7 +323,7 @@ static const struct {
 
 TEST_LOOP(a_reader_that_fails_costs_only_its_query, 0, sizeof failures / sizeof *failures)
 {
-    if (strcmp(failures[_i].word, "hang") == 0) processes.timeout_ns = 1000000;
+    if (strcmp(failures[_i].word, "hang") == 0) processes.timeout_ns = LOCKSTEP_SECONDS(UNIT_WAIT_SECONDS);
     shared->may_answer = true;
     ask_deferred(1, failures[_i].word);
     expect_end(1, LOCKSTEP_EMACHINE, failures[_i].why);
@@ -708,7 +721,7 @@ static const struct {
 TEST_LOOP(a_rehearsal_tells_whether_a_command_fails_and_has_no_effects, 0, sizeof rehearsals / sizeof *rehearsals)
 {
     ops.is_isolated = is_always_isolated;
-    if (strcmp(rehearsals[_i].word, "hang") == 0) processes.timeout_ns = 1000000;
+    if (strcmp(rehearsals[_i].word, "hang") == 0) processes.timeout_ns = LOCKSTEP_SECONDS(UNIT_WAIT_SECONDS);
     apply_command();
 
     ck_assert_int_eq(rehearse((struct query_record){0}, rehearsals[_i].word), rehearsals[_i].error);
