@@ -339,7 +339,7 @@ class LargeTable(PlanCase):
         self.assertIn(f"row/0000000 and row/{self.ROWS - 1:07} have the same key", plan)
 
         say(f"{self.ROWS:,} rows, with --force: {without:.2f} s without a suspect, {one:.2f} s with one")
-        say(f"with the check of the rows: {checked:.2f} s; to find a duplicate in the last row: {searched:.2f} s")
+        say(f"with the check of the rows and no suspect: {checked:.2f} s; to find a duplicate: {searched:.2f} s")
 
 
 if __name__ == "__main__":
