@@ -217,6 +217,7 @@ struct cluster_timer {
     bool is_stuck;      /* a tick does not change due_ns */
     unsigned ticks;     /* that any replica has applied */
     struct lockstep_command last_tick;
+    uint64_t tick_ns[CLUSTER_NODES_MAX]; /* how long each node's machine needs for a tick */
 };
 struct cluster_timer *cluster_timer(struct cluster *cluster);
 

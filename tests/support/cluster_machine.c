@@ -198,6 +198,7 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
         }
         if (command->kind != LOCKSTEP_FROM_CLIENT) {
             if (machine_misbehave(m, CALL_APPLY) != 0) return -1;
+            sim_process_spend(m->cluster->timer.tick_ns[m - m->cluster->members]);
             timer_tick(&m->cluster->timer, command);
             if (command->time_ns == command->resumed_ns) replica->time_ns = command->time_ns;
             continue;

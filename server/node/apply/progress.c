@@ -30,8 +30,9 @@ struct node_progress {
     raft_index leader_commit; /* by the newest report of a leader; a follower's own commit index ends with its log */
 
     struct reported_progress {
-        raft_index stored;
+        raft_index stored, applied;
         uint64_t log_lag_ns, apply_lag_ns;
+        bool is_stuck;
     } reported[RAFT_MEMBERS_MAX]; /* by peer number; valid while node_report_of() has a report */
 };
 
@@ -101,6 +102,9 @@ void node_progress_take(struct apply *apply, unsigned peer, struct progress_repo
     /* A replica is not to blame for the time in which a slow leader has not told it of the commit. */
     reported->apply_lag_ns = progress_lag_ns(progress, report.applied);
     if (!report.is_starting) reported->apply_lag_ns = MIN(reported->apply_lag_ns, report.waited_ns);
+
+    reported->is_stuck = reported->apply_lag_ns > 0 && report.applied == reported->applied;
+    reported->applied = report.applied;
     apply->has_member_news = true;
 }
 
@@ -128,6 +132,7 @@ static struct member_progress progress_measure(const struct apply *apply, raft_m
         if (raft_is_leader(apply->raft))
             ret.log_lag_ns = progress_lag_ns(progress, MAX(reported->stored, raft_acked_index(apply->raft, id)));
         ret.apply_lag_ns = reported->apply_lag_ns;
+        ret.is_stuck = reported->is_stuck;
         ret.runs = (report->flags & REPORT_HEALTHY) != 0 && report->delay_ns != DELAY_CANNOT_SERVE &&
                    !node_member_is_outvoted(apply, id);
     } else {

@@ -13,6 +13,7 @@ struct member_progress {
     bool has_log;      /* the log lag is below node_behind_ns(), so a commit that needs this member does not stall */
     bool runs;         /* the replica has started, and the member could serve commands as the leader */
     bool is_caught_up; /* both of these, and the replica has applied the log */
+    bool is_stuck;     /* of another member: its replica lags, and has applied nothing between its last two reports */
 };
 
 /* What a member's report says about its progress. */

@@ -13,6 +13,7 @@
 #include <sys/param.h>
 
 #include "server/node/apply/machine.h"
+#include "server/node/apply/progress.h"
 #include "server/node/requests/requests.h"
 
 #define TICKS_GAP_NS       NODE_MS /* between two ticks, so that timers that are close together share an entry */
@@ -27,12 +28,20 @@
 #define TICKS_STALE_NS   (900 * NODE_MS)
 #define TICKS_HOLD_NS    (1000 * NODE_MS) /* the longest wait for that tick, beyond the usual duration of a commit */
 
+/* Timers yield to a voter whose apply lag is between these limits. Beyond the second, it is not ready, and its clients
+ * use another node. A rest lasts at most so many times as long as the previous tick. */
+static constexpr uint64_t TICKS_LAG_NS_MIN = 100 * NODE_MS;
+static constexpr uint64_t TICKS_LAG_NS_MAX = 5000 * NODE_MS;
+static constexpr uint64_t TICKS_REST_FACTOR = 3;
+
 struct node_ticks {
     bool is_open;                  /* a tick waits for its outcome */
     uint64_t proposed_ns;          /* the log time at which the last tick was proposed */
     raft_term skipped_term;        /* the last tick was skipped, in this term; 0 = it was not */
     uint64_t skipped_ns, pause_ns; /* of the last skipped tick */
     uint64_t resume_ns;            /* no tick is proposed before then */
+    uint64_t began_ns;             /* when the last tick was proposed, by the monotonic clock */
+    uint64_t rested_ns;            /* no tick for timers is proposed before then */
 
     /* A tick for queries, from their request until it is committed. */
     struct ticks_refresh {
@@ -65,7 +74,36 @@ static uint64_t ticks_wait_ns(const struct requests *requests)
     if (due_ns <= t->proposed_ns) due_ns = t->proposed_ns + TICKS_REPEAT_NS;
 
     uint64_t log_ns = node_proposals_log_ns(requests);
-    return due_ns > log_ns ? due_ns - log_ns : pause_ns;
+    if (due_ns > log_ns) return due_ns - log_ns;
+
+    return MAX(pause_ns, t->rested_ns - MIN(t->rested_ns, requests->now_ns));
+}
+
+/* The greatest apply lag of the voters that a rest would help. A frozen replica gains nothing from one. */
+static uint64_t ticks_voter_lag_ns(const struct requests *requests)
+{
+    const struct configuration *c = &node_configuration_latest(&requests->replication)->configuration;
+    uint64_t lag_ns = 0;
+
+    for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {
+        const struct member_progress voter = node_member_progress(&requests->apply, m->id);
+        const bool serves_reads = voter.runs && voter.has_log && voter.apply_lag_ns < TICKS_LAG_NS_MAX;
+        if (m->role != CONFIGURATION_LEARNER && serves_reads && !voter.is_stuck)
+            lag_ns = MAX(lag_ns, voter.apply_lag_ns);
+    }
+    return lag_ns;
+}
+
+/* How long timers wait after the tick that has just been applied. A chain of due timers, such as a purge or a backfill,
+ * runs at the leader's speed. It would outrun a slower follower, whose reads wait for its whole backlog. */
+static uint64_t ticks_rest_ns(const struct requests *requests)
+{
+    /* The leader has lagged by as much as the tick took, so a follower may too. */
+    const uint64_t duration_ns = requests->now_ns - requests->ticks->began_ns;
+    const uint64_t allowed_ns = duration_ns + TICKS_LAG_NS_MIN;
+
+    const uint64_t lag_ns = ticks_voter_lag_ns(requests);
+    return lag_ns > allowed_ns ? MIN(lag_ns - allowed_ns, TICKS_REST_FACTOR * duration_ns) : 0;
 }
 
 static bool ticks_follow_skip(const struct requests *requests)
@@ -89,6 +127,7 @@ void node_ticks_step(struct requests *requests)
 
     if (t->refresh.is_wanted) t->refresh.index = raft_last_index(requests->raft) + 1; /* the open entry */
     t->is_open = true;
+    t->began_ns = requests->now_ns;
     t->proposed_ns = node_proposals_log_ns(requests);
     t->resume_ns = requests->now_ns + TICKS_GAP_NS;
     node_wake(requests, NODE_LOOP);
@@ -100,6 +139,7 @@ void node_ticks_answer(struct requests *requests, const struct reply *outcome)
     lk_assert(t->is_open);
 
     t->is_open = false;
+    t->rested_ns = outcome->error == 0 ? requests->now_ns + ticks_rest_ns(requests) : 0;
     t->skipped_term = outcome->error == LOCKSTEP_ESKIPPED ? raft_current_term(requests->raft) : 0;
     if (t->skipped_term == 0) return;
 
@@ -169,10 +209,11 @@ bool node_ticks_renew_time(struct requests *requests)
 }
 
 /* Ends the back-off when a new version takes over. A tick that is in flight still gets its outcome, so is_open
- * stays. */
+ * and began_ns stay. */
 void node_ticks_forget_skips(struct requests *requests)
 {
-    *requests->ticks = (struct node_ticks){.is_open = requests->ticks->is_open};
+    struct node_ticks *t = requests->ticks;
+    *t = (struct node_ticks){.is_open = t->is_open, .began_ns = t->began_ns};
 }
 
 /* A tick that is still due here was rejected in this iteration, and so would be one that only waits for stopped log

@@ -186,6 +186,52 @@ TEST(former_leader_does_not_warn_of_its_pause)
     ck_assert_str_eq(warnings_of(leader), "");
 }
 
+/* --- pacing --- */
+
+/* Start a chain of timers, each of which takes 10 ms. */
+static void begin_with_endless_work(void)
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    timer_set(100 * CLUSTER_MS);
+    timer->period_ns = 1;
+    for (unsigned i = 0; i < node_count; i++) timer->tick_ns[i] = 10 * CLUSTER_MS;
+}
+
+/* How many entries the leader appends in so much time. */
+static raft_index entries_within(uint64_t ns)
+{
+    const raft_index before = status_of(cluster, leader).raft.last_index;
+    cluster_run(cluster, ns);
+    return status_of(cluster, leader).raft.last_index - before;
+}
+
+TEST(endless_work_yields_to_a_slower_follower)
+{
+    begin_with_endless_work();
+    const raft_index at_full_speed = entries_within(5 * SECOND);
+    timer->tick_ns[follower] = 13 * CLUSTER_MS;
+
+    raft_index entries = 0, backlog_max = 0;
+    for (unsigned i = 0; i < 200; i++) {
+        entries += entries_within(100 * CLUSTER_MS);
+        const raft_index backlog =
+            status_of(cluster, leader).raft.last_index - status_of(cluster, follower).runner.applied_index;
+        if (backlog > backlog_max) backlog_max = backlog;
+    }
+
+    ck_assert_uint_lt(backlog_max, 40); /* about half a second of the follower's work */
+    ck_assert_uint_gt(entries, 4 * at_full_speed / 2);
+}
+
+TEST(endless_work_does_not_wait_for_a_frozen_follower)
+{
+    begin_with_endless_work();
+    const raft_index at_full_speed = entries_within(5 * SECOND);
+
+    timer->tick_ns[follower] = 20 * SECOND;
+    ck_assert_uint_gt(entries_within(5 * SECOND), at_full_speed * 3 / 4);
+}
+
 /* --- M14: the time that queries see --- */
 
 /* Run a query, and return how old the time of its state was when the query arrived. */
