@@ -251,6 +251,8 @@ uint64_t node_cluster_id(const struct node *node) { return replication_cluster_i
 uint32_t node_command_bytes_max(const struct node *node) { return replication_command_bytes_max(&node->replication); }
 bool node_removed(const struct node *node) { return replication_removed(&node->replication); }
 bool node_machine_refuses(const struct node *node) { return apply_machine_refuses(&node->apply); }
+enum node_quarantine node_quarantine_of(const struct node *node, struct command_mark command) { return node_quarantine_find(&node->apply, command); }
+void node_note_failed_rehearsal(struct node *node, uint64_t hash) { node_quarantine_rehearsal(&node->apply, hash); }
 const char *node_commands_obstacle(const struct node *node) { return node_lag_obstacle(&node->apply); }
 uint64_t node_key_retention_ns(const struct node *node) { return node_keys_retention_ns(&node->requests); }
 uint64_t node_key_time_ms(const struct node *node, uint64_t date_ms, bool always) { return node_keys_time_ms(&node->requests, date_ms, always); }

@@ -335,10 +335,23 @@ struct node_query {
     /* The query is a command with this session and seq, which a forked copy of the state machine applies (H16). The
      * answer is empty, or EMACHINE if the copy has crashed or hung. Where no such copy is possible, it succeeds. */
     bool is_rehearsal;
+    bool is_quarantined; /* the copy applies nothing, and answers EQUARANTINED unless the command is a retry */
     uint64_t session, seq;
     struct key_id shared_key;
     uint32_t *ret_place; /* NULL, or set when the query is accepted: the place for node_query_cancel() */
 };
+
+/* What this node knows about the earlier commands of a client that had the same bytes. An upgrade erases it. */
+enum node_quarantine : uint8_t {
+    NODE_QUARANTINE_NONE,
+    NODE_QUARANTINE_SKIPPED,   /* one was skipped within the last minute, so the leader rejects this one (X7) */
+    NODE_QUARANTINE_REHEARSED, /* one has failed its rehearsal within the last minute */
+    NODE_QUARANTINE_RELEASED,  /* either happened before that, or this is a retry of the skipped command itself */
+};
+
+/* The hashes are those of channel_request_hash(). Only the latest 64 skips and 64 rehearsals are remembered. */
+enum node_quarantine node_quarantine_of(const struct node *node, struct command_mark command);
+void node_note_failed_rehearsal(struct node *node, uint64_t hash);
 
 /* Like node_propose(), but the answer comes through `queried`. Returns ENOTFOUND if min_index is of another cluster
  * than node_cluster_id(). If the query was forwarded and the connection to the leader is lost, the answer is

@@ -297,7 +297,8 @@ struct query_record {
     uint64_t deadline_ns; /* by runner_env.now_ns(); 0 = none */
     /* 0, or the number of a "fragile" method: one that has crashed after an interruption, and gets no further one. */
     uint32_t fragile_method;
-    bool is_rehearsal; /* the bytes are a command's payload, to be tried in a reader (H16) */
+    bool is_rehearsal;   /* the bytes are a command's payload, to be tried in a reader (H16) */
+    bool is_quarantined; /* that reader only finds out whether the command is a retry */
     struct {
         uint64_t session, seq, time_ns;
         struct key_id shared_key;

@@ -403,7 +403,7 @@ bool runner_may_rehearse(const struct runner *runner, unsigned channel_count);
 void runner_rehearsal_prepare(const struct runner *runner, struct mailbox_record record, struct channel *reader);
 
 /* In that reader: apply the command, and answer unless the state machine has failed. */
-void runner_rehearse(struct runner *runner);
+void runner_rehearse(struct runner *runner, bool is_quarantined);
 
 /* calls.c; for the state machine thread */
 /* Check the state machine's service, and show it to the node. A failure stops the runner. */

@@ -53,6 +53,7 @@ struct deferred_query {
     struct deferred_query *next;
     enum deferred_state state;
     enum reader_use use;
+    bool is_quarantined; /* as in struct query_record */
     uint64_t caller;
     uint32_t tag, fragile_method;
     int error;        /* the answer if the reader gives none */
@@ -263,7 +264,7 @@ void runner_reader_enter(struct runner *runner)
 void runner_reader_answer(struct runner *runner)
 {
     if (runner->readers.starting->use == READER_FOR_REHEARSAL)
-        runner_rehearse(runner);
+        runner_rehearse(runner, runner->readers.starting->is_quarantined);
     else
         while (runner_answer_queries(runner)) continue;
 }
@@ -326,6 +327,7 @@ static int deferred_open_channel(struct runner *runner, struct deferred_query *q
     query->channel.board->applied_position = runner->board->applied_position;
 
     if (query->use == READER_FOR_REHEARSAL) {
+        query->is_quarantined = record.is_quarantined;
         runner_rehearsal_prepare(runner, queued_query_record(queued), &query->channel);
         return 0;
     }

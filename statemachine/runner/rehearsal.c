@@ -5,6 +5,8 @@
  * with the ordinary code. So the sessions answer a retry, which never reaches the state machine. The answer to the query
  * is empty, and says only that the reader has survived. Everything else ends with the reader's memory.
  *
+ * A quarantined command is known to fail, perhaps by hanging. Its reader stops where the state machine would get it.
+ *
  * Thread: the state machine thread. Rule, defined in ../README.md: H16 rehearsal-has-no-effects. */
 #include <sys/param.h>
 
@@ -56,18 +58,32 @@ void runner_rehearsal_prepare(const struct runner *runner, struct mailbox_record
     mailbox_publish(&reader->inbox, RECORD_ENTRY, bytes);
 }
 
-void runner_rehearse(struct runner *runner)
+/* Whether the sessions have passed a quarantined command on. A reader rehearses only once. */
+static bool is_new_command;
+
+/* Takes the place of apply() for a quarantined command. */
+static int rehearsal_apply_nothing(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    (void)machine;
+    is_new_command = true;
+    while (batch->next(batch) != NULL) replies->answer(replies, LOCKSTEP_OK, 0, NULL, 0);
+    return 0;
+}
+
+void runner_rehearse(struct runner *runner, bool is_quarantined)
 {
     /* Forget whatever concerns the real log. The entry is also no place for hashes or events. */
     runner->run.in_entry = runner->has_pause_limit = runner->setup.keeps_events = false;
     runner->copied_index = runner->setup.leaky_index = 0;
     runner->setup.suspects_first = runner->setup.suspects_last = 0;
     runner->table.hash = NULL;
+    if (is_quarantined) runner->table.apply = rehearsal_apply_nothing;
 
     runner_apply_run(runner);
     if (runner->stopped) return;
 
     uint8_t *place = mailbox_claim(&runner->channel.answers, sizeof(struct answer_record));
     lk_assert(place != NULL);
-    push_answer(runner, RECORD_QUERIED, answer_write(place, &(struct reply){0}, NULL));
+    const struct reply reply = {.error = is_new_command ? LOCKSTEP_EQUARANTINED : 0};
+    push_answer(runner, RECORD_QUERIED, answer_write(place, &reply, NULL));
 }

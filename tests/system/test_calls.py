@@ -72,6 +72,8 @@ class Rehearsals(CallsCase):
         call = self.counter.call
         self.fails(Status.ABORTED, "was skipped", call, "Add", "crash", 1, "a")
         self.assertEqual(self.fails(Status.INVALID_ARGUMENT, "rehearsal", call, "Add", "crash", 2), "not-appended")
+        for key in (), ("c",):  # neither repetition runs, so neither counts as a fault below
+            self.fails(Status.INVALID_ARGUMENT, "rehearsal", call, "Add", "crash", 2, *key)
         self.assertEqual([call("Add", "", 5, "b").number for _ in range(2)], [5, 5])
         self.fails(Status.ABORTED, "was skipped", call, "Add", "crash", 1, "a")
 

@@ -34,6 +34,7 @@ struct work {
     struct batch *batch;      /* for WORK_BATCH */
     struct pacer_group *flow; /* counts the commands and their bytes; NULL: a query, or an urgent request */
     uintptr_t method;         /* of the first command, as in struct rehearsal */
+    uint64_t hash;            /* of a rehearsal's command */
 };
 
 /* The metrics of one method of the state machine's services. */
@@ -339,7 +340,7 @@ int rehearsal_advance(struct call *call, const struct node_command *command, boo
 /* Ask whether the call may propose this command, after turn_ask() has admitted it. has_pending: earlier commands of the
  * call are still in the node; the handler asks again when they are answered.
  * Returns 0 if it may; TURN_LATER if the handler must keep the command, and ask again for it in its `resume`;
- * LOCKSTEP_EQUARANTINED if the rehearsal has crashed; or another error of node_propose(). Never ends the call. */
+ * LOCKSTEP_EQUARANTINED if its rehearsal has failed, now or recently; or another error of node_propose(). Never ends the call. */
 static inline int rehearsal_ask(struct call *call, const struct node_command *command, bool has_pending)
 {
     call->rehearsal.method = call->counts != NULL ? (uintptr_t)call->counts : command->kind;

@@ -9,6 +9,10 @@
  * Rehearsals are slow, and one client is often a whole application. So they end early once enough have survived in a
  * row. That number grows with each further skip, which has cost all clients a pause.
  *
+ * A command that hangs occupies one of the client's two copies until it times out, so its repetitions must get none.
+ * They are rejected for a minute, and keep the client a suspect. Then one of them is rehearsed again, however many
+ * other commands have survived.
+ *
  *   NONE ── rehearsal_ask() ──> RUNNING ── the node answers ──> DONE ── rehearsal_ask() again ──> NONE
  *
  * Each node knows only the skipped commands that it has received itself. */
@@ -16,6 +20,7 @@
 #include <sys/param.h>
 
 #include "server/api/calls/calls.h"
+#include "statemachine/runner/channel.h"
 #include "statemachine/runner/key_id.h"
 
 #define SUSPECT_NS (60000 * (uint64_t)API_MS)
@@ -78,14 +83,23 @@ static void rehearsal_note_survival(struct api *api, const struct work *work)
     if (suspect != NULL) suspect->survivals++;
 }
 
-static int rehearsal_begin(struct call *call, const struct node_command *command)
+/* Whether a command with these bytes is in a rehearsal that may never end: it has failed before, or has outlasted its
+ * call. */
+static bool rehearsal_may_be_hanging(const struct api *api, uint64_t hash, bool has_failed_before)
+{
+    for (const struct work *work = api->works; work < api->works + api->works_used; work++) {
+        const bool is_same = work->kind == WORK_QUERY && work->is_rehearsal && work->hash == hash;
+        if (is_same && (has_failed_before || work->call == NULL)) return true;
+    }
+    return false;
+}
+
+static int rehearsal_begin(struct call *call, const struct node_command *command, struct command_mark mark,
+                           bool is_quarantined)
 {
     struct api *api = call_api(call);
     const uint32_t work = work_try(call, WORK_QUERY, command->payload_bytes);
     if (work == WORK_NONE) return LOCKSTEP_EFULL;
-
-    const uint64_t seq =
-        command->key_date_ms != 0 ? key_seq_with_date(command->seq, command->key_date_ms) : command->seq;
 
     /* The state must be current. Otherwise the rehearsal of a retry might not find the original's answer. */
     const bool has_deadline = call->deadline_ns != UINT64_MAX;
@@ -97,8 +111,9 @@ static int rehearsal_begin(struct call *call, const struct node_command *command
                                      .query = command->payload,
                                      .query_bytes = command->payload_bytes,
                                      .is_rehearsal = true,
-                                     .session = command->session,
-                                     .seq = seq,
+                                     .is_quarantined = is_quarantined,
+                                     .session = mark.session,
+                                     .seq = mark.seq,
                                      .shared_key = command->shared_key,
                                      .ret_place = &api->works[work].place};
     const int rc = node_query(api->node, &query, false, work);
@@ -108,9 +123,21 @@ static int rehearsal_begin(struct call *call, const struct node_command *command
     }
 
     api->works[work].is_rehearsal = true;
+    api->works[work].hash = mark.hash;
     call->rehearsal.state = REHEARSAL_RUNNING;
     call->rehearsal.work = work;
     return TURN_LATER;
+}
+
+/* Identifies the command as the log would. */
+static struct command_mark rehearsal_mark_of(const struct node_command *command)
+{
+    const char *client = command->client != NULL ? command->client : "";
+    return (struct command_mark){
+        .session = command->session,
+        .seq = command->key_date_ms != 0 ? key_seq_with_date(command->seq, command->key_date_ms) : command->seq,
+        .hash = channel_request_hash(command->kind, client, command->payload, command->payload_bytes),
+    };
 }
 
 int rehearsal_advance(struct call *call, const struct node_command *command, bool has_pending)
@@ -122,18 +149,39 @@ int rehearsal_advance(struct call *call, const struct node_command *command, boo
         return rehearsal->error;
     }
 
-    const struct suspect *suspect = suspect_find(call_api(call), call->connection->quota->caller, rehearsal->method);
-    rehearsal->is_needed = suspect != NULL && suspect->survivals < suspect->survivals_needed;
+    struct api *api = call_api(call);
+    struct suspect *suspect = suspect_find(api, call->connection->quota->caller, rehearsal->method);
+    rehearsal->is_needed = false;
+    if (suspect == NULL) return 0;
+
+    const struct command_mark mark = rehearsal_mark_of(command);
+    const enum node_quarantine quarantine = node_quarantine_of(api->node, mark);
+    rehearsal->is_needed = quarantine != NODE_QUARANTINE_NONE || suspect->survivals < suspect->survivals_needed;
     if (!rehearsal->is_needed) return 0;
 
     /* The command may depend on the call's earlier ones, so its rehearsal must see their effects. */
-    return has_pending ? TURN_LATER : rehearsal_begin(call, command);
+    if (has_pending) return TURN_LATER;
+
+    if (quarantine == NODE_QUARANTINE_NONE || quarantine == NODE_QUARANTINE_RELEASED) {
+        if (rehearsal_may_be_hanging(api, mark.hash, quarantine == NODE_QUARANTINE_RELEASED))
+            return LOCKSTEP_EUNAVAILABLE;
+        return rehearsal_begin(call, command, mark, false);
+    }
+
+    /* The same bytes may have been applied under this key before they failed under another, and only the sessions know
+     * that. After a skip, the leader would reject such a retry anyway. */
+    suspect->until_ns = api_now_ns(api) + SUSPECT_NS;
+    const bool may_be_answered = quarantine == NODE_QUARANTINE_REHEARSED && mark.session != 0;
+    return may_be_answered ? rehearsal_begin(call, command, mark, true) : LOCKSTEP_EQUARANTINED;
 }
 
 void rehearsal_answered(struct api *api, uint32_t work, const struct reply *answer)
 {
     struct call *call = api->works[work].call;
-    if (answer->error == LOCKSTEP_EMACHINE) rehearsal_note_crash(api, &api->works[work]);
+    if (answer->error == LOCKSTEP_EMACHINE) {
+        rehearsal_note_crash(api, &api->works[work]);
+        node_note_failed_rehearsal(api->node, api->works[work].hash);
+    }
     if (answer->error == 0) rehearsal_note_survival(api, &api->works[work]);
     work_free(api, work);
     if (call == NULL) return;

@@ -32,7 +32,8 @@ struct node_answers {
     struct mailbox_counters counters;
     struct mailbox added, given, open;
     uint32_t deferred_count;
-    struct quarantine commands, queries;
+    /* Failed rehearsals are cheap and can be many, so they must not displace the skipped commands. */
+    struct quarantine commands, rehearsals, queries;
     /* The channel_query_method() of each query that has crashed or hung after an interruption. */
     uint64_t fragile_methods[CHANNEL_FRAGILE_METHODS_MAX];
     uint32_t fragile_count;
@@ -68,6 +69,30 @@ static bool quarantine_has(const struct apply *apply, const struct quarantine *q
     return found;
 }
 
+/* Whether a mark has these bytes, even if it has expired. */
+static bool quarantine_remembers(const struct quarantine *quarantine, uint64_t hash)
+{
+    for (unsigned i = 0; i < QUARANTINE_MAX; i++)
+        if (quarantine->marks[i].hash == hash) return true;
+    return false;
+}
+
+void node_quarantine_rehearsal(struct apply *apply, uint64_t hash)
+{
+    quarantine_add(apply, &apply->answers->rehearsals, (struct command_mark){.hash = hash});
+}
+
+enum node_quarantine node_quarantine_find(const struct apply *apply, struct command_mark command)
+{
+    const struct node_answers *a = apply->answers;
+    if (quarantine_has(apply, &a->commands, command)) return NODE_QUARANTINE_SKIPPED;
+    if (quarantine_has(apply, &a->rehearsals, command)) return NODE_QUARANTINE_REHEARSED;
+
+    const bool has_failed =
+        quarantine_remembers(&a->commands, command.hash) || quarantine_remembers(&a->rehearsals, command.hash);
+    return has_failed ? NODE_QUARANTINE_RELEASED : NODE_QUARANTINE_NONE;
+}
+
 void node_quarantine_command(struct apply *apply, const struct command_mark *mark)
 {
     quarantine_add(apply, &apply->answers->commands, *mark);
@@ -75,8 +100,9 @@ void node_quarantine_command(struct apply *apply, const struct command_mark *mar
 
 void node_quarantine_lift(struct apply *apply)
 {
-    apply->answers->commands = apply->answers->queries = (struct quarantine){.newest = 0};
-    apply->answers->fragile_count = 0;
+    struct node_answers *a = apply->answers;
+    a->commands = a->rehearsals = a->queries = (struct quarantine){.newest = 0};
+    a->fragile_count = 0;
 }
 
 bool node_command_is_quarantined(const struct apply *apply, const struct node_command *command)

@@ -375,6 +375,7 @@ static int query_take(struct requests *requests, const struct node_query *query,
 
     if (query->is_rehearsal) {
         read.record.is_rehearsal = true;
+        read.record.is_quarantined = query->is_quarantined;
         read.record.rehearsal.session = query->session;
         read.record.rehearsal.seq = query->seq;
         if (node_keys_are_shared(&requests->replication)) read.record.rehearsal.shared_key = query->shared_key;

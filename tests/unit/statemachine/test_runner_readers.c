@@ -753,6 +753,24 @@ TEST_LOOP(a_retry_survives_its_rehearsal_even_if_the_command_would_now_crash, 0,
         LOCKSTEP_EMACHINE);
 }
 
+TEST(a_quarantined_command_never_reaches_the_state_machine_and_passes_only_as_a_retry)
+{
+    const struct key_id key = key_id_of("", "a", 1), other = key_id_of("", "b", 1);
+    ops.is_isolated = is_always_isolated;
+    rig.session = key.session;
+    rig.seq = key.seq;
+    entry(&rig, "first");
+    rig_commit(&rig);
+    rig_run(&rig);
+
+    struct query_record query = {.is_quarantined = true, .rehearsal = {.session = key.session, .seq = key.seq}};
+    ck_assert_int_eq(rehearse(query, "first"), 0);
+
+    query.rehearsal.session = other.session;
+    query.rehearsal.seq = other.seq;
+    ck_assert_int_eq(rehearse(query, "first"), LOCKSTEP_EQUARANTINED);
+}
+
 TEST(a_command_passes_where_no_fork_is_possible_or_a_fork_could_have_effects) /* H16 */
 {
     /* The test's flags are in a shared mapping, like the state of some plugins. */

@@ -79,6 +79,17 @@ int node_query(struct node *node, const struct node_query *query, bool may_forwa
     return 0;
 }
 
+enum node_quarantine node_quarantine_of(const struct node *node, struct command_mark command)
+{
+    (void)command;
+    return node->quarantine;
+}
+
+void node_note_failed_rehearsal(struct node *node, uint64_t hash)
+{
+    node->failed_hash = hash;
+}
+
 bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
 {
     lk_assert(node->asked[place].tag == tag);

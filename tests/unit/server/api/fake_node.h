@@ -36,6 +36,8 @@ struct node {
     bool may_be_copy;
     uint32_t served_epoch;                       /* of every bucket */
     uint64_t quarantined_seq;                    /* node_propose refuses this command; 0 = none */
+    enum node_quarantine quarantine;             /* of every command */
+    uint64_t failed_hash;                        /* from node_note_failed_rehearsal() */
     struct node_machine_request machine_request; /* the last one */
     struct node_machine_result machine_result;   /* the result to give */
     bool queries_run;                            /* queries can no longer be cancelled */

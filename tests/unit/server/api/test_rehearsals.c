@@ -4,6 +4,7 @@
 
 #include "proto/api/pb.h"
 #include "server/api/port/port.h"
+#include "statemachine/runner/channel.h"
 #include "statemachine/runner/service_table.h"
 #include "tests/support/clock.h"
 #include "tests/support/unit.h"
@@ -147,6 +148,71 @@ TEST(rehearsals_end_after_a_hundred_survivals_in_a_row_and_a_further_skip_needs_
     survive(1000);
     send_command(paths[0]);
     answer_command(0);
+}
+
+TEST(a_command_that_fails_its_rehearsal_enters_the_quarantine)
+{
+    crash(paths[0]);
+    send_command(paths[0]);
+    answer_rehearsal(LOCKSTEP_EMACHINE);
+    ck_assert_uint_eq(rig.node.failed_hash, channel_request_hash(COMMAND_MACHINE, "", (const uint8_t *)"xx", 2));
+}
+
+TEST_LOOP(a_quarantined_command_gets_no_rehearsal_until_it_is_released_and_then_always, 0, 2)
+{
+    crash(paths[0]);
+    survive(100);
+    pass_ms(50000);
+
+    rig.node.quarantine = _i == 0 ? NODE_QUARANTINE_SKIPPED : NODE_QUARANTINE_REHEARSED;
+    const struct client_call *call = send_command(paths[0]);
+    ck_assert_uint_eq(fake_open_count(&rig.node), 0);
+    ck_assert_int_eq(call->status, GRPC_INVALID_ARGUMENT);
+    ck_assert_str_eq(call->outcome, "not-appended");
+
+    pass_ms(50000);
+    rig.node.quarantine = NODE_QUARANTINE_RELEASED;
+    send_command(paths[0]);
+    answer_rehearsal(LOCKSTEP_EMACHINE);
+}
+
+TEST_LOOP(a_quarantined_command_of_a_session_is_proposed_only_if_it_is_a_retry, 0, 2)
+{
+    const bool is_retry = _i == 0;
+    const struct slice request = ENCODED((struct pb_propose_request){.session = 5, .seq = 1});
+    crash(paths[0]);
+    rig.node.quarantine = NODE_QUARANTINE_REHEARSED;
+    const struct client_call *call = rig_request(client, call_count, paths[0], request, 0, NULL);
+    rig_settle(&rig);
+
+    ck_assert(fake_oldest(&rig.node)->query.is_quarantined);
+    answer_rehearsal(is_retry ? 0 : LOCKSTEP_EQUARANTINED);
+    if (is_retry) answer_command(0);
+    ck_assert(call->ends == 1 && call->status == (is_retry ? GRPC_OK : GRPC_INVALID_ARGUMENT));
+    ck_assert_uint_eq(rig.node.failed_hash, 0);
+}
+
+TEST_LOOP(a_command_that_may_be_hanging_in_one_copy_does_not_get_the_other, 0, 2)
+{
+    crash(paths[0]);
+    rig.node.queries_run = true;
+    send_command(paths[0]);
+
+    if (_i == 0)
+        rig.node.quarantine = NODE_QUARANTINE_RELEASED;
+    else
+        pass_ms(API_DEADLINE_DEFAULT_MS + API_TICK_MS);
+
+    send_command(paths[0]);
+    answer_rehearsal(LOCKSTEP_EMACHINE);
+}
+
+TEST(equal_commands_are_rehearsed_side_by_side)
+{
+    crash(paths[0]);
+    send_command(paths[0]);
+    send_command(paths[0]);
+    ck_assert_uint_eq(fake_open_count(&rig.node), 2);
 }
 
 TEST(a_rehearsal_that_a_restart_has_ended_is_repeated)

@@ -163,6 +163,26 @@ TEST(a_request_that_broke_the_machine_is_refused_only_to_its_own_client) /* X7 *
     ck_assert_int_eq(answer_of(cluster_query_with(cluster, leader, &query, false)), 0);
 }
 
+TEST(failed_rehearsals_are_quarantined_for_a_minute_and_displace_no_skipped_command)
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
+    uint32_t command = propose_to(CLUSTER_FAULTY);
+    ck_assert_int_eq(outcome_of(command).state, PROPOSAL_SKIPPED);
+
+    struct node *node = cluster_node(cluster, leader);
+    const struct command_mark rehearsed = {.hash = 100};
+    for (uint64_t hash = 1; hash <= rehearsed.hash; hash++) node_note_failed_rehearsal(node, hash);
+    ck_assert_int_eq(node_quarantine_of(node, rehearsed), NODE_QUARANTINE_REHEARSED);
+    ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, command, leader, false)).error, LOCKSTEP_EQUARANTINED);
+
+    sleep_through(MINUTE);
+    ck_assert_int_eq(node_quarantine_of(node, rehearsed), NODE_QUARANTINE_RELEASED);
+    expect_done(upgrade(CLUSTER_V2));
+    cluster_run(cluster, SECOND);
+    ck_assert_int_eq(node_quarantine_of(node, rehearsed), NODE_QUARANTINE_NONE);
+}
+
 TEST(large_query_fails_when_its_process_ends_after_the_first_chunk)
 {
     begin();
