@@ -139,8 +139,8 @@ void node_ticks_answer(struct requests *requests, const struct reply *outcome)
     lk_assert(t->is_open);
 
     t->is_open = false;
-    t->rested_ns = outcome->error == 0 ? requests->now_ns + ticks_rest_ns(requests) : 0;
     t->skipped_term = outcome->error == LOCKSTEP_ESKIPPED ? raft_current_term(requests->raft) : 0;
+    t->rested_ns = outcome->error == 0 ? requests->now_ns + ticks_rest_ns(requests) : 0;
     if (t->skipped_term == 0) return;
 
     /* The next tick will probably fail too, and each skip stalls all clients. So back off exponentially. */
