@@ -14,6 +14,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "lockstep/entity.h"
@@ -454,6 +455,17 @@ void audit_end(struct audit *audit)
     else
         audit_end_for_accounts(audit, &after);
     audit->command = (struct audit_command){0};
+}
+
+bool audit_may_limit_keys(const struct audit *audit)
+{
+    enum { ACCOUNTS_KEPT_BYTES_MAX = 512 }; /* a row with the longest reply of the accounts */
+    const struct pb_usage usage = audit_read_usage(audit);
+
+    uint64_t kept_bytes_max = usage.kept_replies > 0 ? usage.bytes - usage.index_bytes : 0;
+    if (audit_is_of(audit, AUDIT_ACCOUNTS))
+        kept_bytes_max = MIN(kept_bytes_max, usage.kept_replies * ACCOUNTS_KEPT_BYTES_MAX);
+    return kept_bytes_max > usage.quota / 8;
 }
 
 bool audit_forces_upgrade(const struct audit *audit)

@@ -67,6 +67,9 @@ void audit_end(struct audit *audit);
  * just now. */
 void audit_state(const struct audit *audit, log_position position, int64_t dropped_cents, bool is_converted);
 
+/* Whether the entities' kept replies may use over an eighth of the quota. Only then do shares limit new keys. */
+bool audit_may_limit_keys(const struct audit *audit);
+
 /* Whether a dry run must reject the state, although the simulation needs the upgrade. */
 bool audit_forces_upgrade(const struct audit *audit);
 

@@ -105,6 +105,7 @@ struct truth {
     raft_index chain_last[SIM_NODES_MAX];
     struct number_map attempts;     /* payload hash -> allowed copies in the log, minus actual copies */
     struct number_map told_not_yet; /* payload hash -> whether that was the last answer under its idempotency key */
+    struct number_map crowded_keys; /* hash of a key's id -> whether the entities had a reason to reject it */
     struct number_map queries;      /* (position, query) -> reply hash */
     uint64_t cluster_id;            /* from the first complete bootstrap record; 0 = none yet */
     uint64_t iterations;
@@ -168,6 +169,7 @@ void truth_close(struct truth *truth)
     }
     free(truth->attempts.pairs);
     free(truth->told_not_yet.pairs);
+    free(truth->crowded_keys.pairs);
     free(truth->queries.pairs);
     free(truth);
 }
@@ -1272,6 +1274,21 @@ void checks_same(struct member *m, log_position position, uint64_t question_hash
         world_violated(m->world, "A8: n%u's state machine %s after position %llu differently than others did", m->i + 1,
                        does, (unsigned long long)position);
     *seen = result_hash;
+}
+
+static uint64_t *checks_find_crowded_key(struct world *world, uint64_t session, uint64_t seq)
+{
+    return map_find(&world->truth->crowded_keys, trace_hash(session, &seq, sizeof seq));
+}
+
+void checks_key_lacked_space(struct world *world, uint64_t session, uint64_t seq)
+{
+    *checks_find_crowded_key(world, session, seq) = true;
+}
+
+bool checks_key_may_lack_space(struct world *world, uint64_t session, uint64_t seq)
+{
+    return world->plan.evicts_keys || *checks_find_crowded_key(world, session, seq) != 0;
 }
 
 void checks_told(struct world *world, log_position position, raft_index index, uint64_t payload_hash, int32_t code,

@@ -599,11 +599,8 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
 
     machine_changes_check_answer(world, operation->session, operation->seq, outcome);
 
-    /* Entities keep the keys of their messages themselves. A client's share is a fraction of the quota there, and the
-     * workload lowers the quota until one key fills it. */
-    const bool has_small_share = world->plan.evicts_keys || workload_has_entities(world->workload);
     if (outcome->error != 0 && outcome->code == SESSIONS_CODE_KEY && outcome->error != LOCKSTEP_EREPLIED &&
-        (outcome->error != LOCKSTEP_EFULL || !has_small_share))
+        (outcome->error != LOCKSTEP_EFULL || !checks_key_may_lack_space(world, operation->session, operation->seq)))
         world_violated(world, "L2: call %llu is rejected for its key without a reason", (unsigned long long)tag);
 
     if (outcome->error == 0) {

@@ -480,6 +480,8 @@ static int witness_recall_key(void *machine, const struct lockstep_command *comm
     int key = w->inner_table->runtime->recall_key(w->inner, command, ret);
     if (key == RUNTIME_KEY_REPEATED && command->position > checks_applied_last(w->m->world))
         w->m->world->counts[COUNT_RECALLED_KEYS]++;
+    if (key == RUNTIME_KEY_SHARE_USED && audit_may_limit_keys(&w->audit))
+        checks_key_lacked_space(w->m->world, command->session, command->seq);
     return key;
 }
 

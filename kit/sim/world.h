@@ -860,6 +860,10 @@ void checks_attempt(struct world *world, uint64_t payload_hash, int change);
 /* Check the answer that a client got for a command. */
 void checks_told(struct world *world, log_position position, raft_index index, uint64_t payload_hash, int32_t code,
                  const void *reply, size_t reply_bytes);
+/* The entities have rejected this idempotency key while their kept replies were large beside the quota. */
+void checks_key_lacked_space(struct world *world, uint64_t session, uint64_t seq);
+/* Whether a client may be told that its share of keys is used up (L2). */
+bool checks_key_may_lack_space(struct world *world, uint64_t session, uint64_t seq);
 
 /* Whether the node is an operational member that can take a request now. */
 static inline bool world_serves(const struct member *m)
@@ -887,7 +891,7 @@ void slow_run(struct world *world);
 /* overload.c */
 #define SIM_OVERLOAD (UINT64_C(1) << 59) /* this bit of a command's tag: a client of the overload phase asked */
 
-/* Run the overload phase (L18 to L20). All members must be running, and the other clients must rest. */
+/* Run the overload phase (L18 to L20, and L22). All members must be running, and the other clients must rest. */
 void overload_run(struct world *world);
 
 /* sustained.c */
