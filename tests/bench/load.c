@@ -346,10 +346,12 @@ static void flight_judge(const struct flight *flight, bool has_succeeded)
 {
     const uint64_t ended_ms = (now_ns() - began_ns) / 1000000, sent_ns = flight->began_ns - began_ns;
 
-    if (!has_succeeded || ended_ms > sent_ns / 1000000 + deadline_ms)
+    if (!has_succeeded || ended_ms > sent_ns / 1000000 + deadline_ms) {
+        failed++;
         last_failure_ns = sent_ns > last_failure_ns ? sent_ns : last_failure_ns;
-    else if (ended_ms >= deadline_ms && ended_ms < duration_ms)
+    } else if (ended_ms >= deadline_ms && ended_ms < duration_ms) {
         good++;
+    }
 }
 
 /* Print one line for each stall: its first slow call, in the seconds of `perf record -k monotonic`. */
