@@ -24,6 +24,10 @@ struct reply {
     bool is_partial;  /* H15: further answers to the same query follow */
     /* The rejection holds only for this copy of the command. No key remembers it, so a later copy may be applied. */
     bool is_provisional;
+    /* How long the state machine has spent on this copy of the command. Only an average of many is accurate. A
+     * forwarded command has no cost below format level 700. */
+    bool has_cost;
+    uint16_t cost_ms;
 };
 
 #endif

@@ -9,6 +9,7 @@
 
 #include <inttypes.h>
 #include <string.h>
+#include <sys/param.h>
 
 enum { PLAN_CHUNK_BYTES_MAX = 64 << 10 };
 
@@ -407,7 +408,12 @@ void plan_only_overload(struct sim_plan *plan)
                                             .nodes = (uint32_t)random_between(&r, 1, plan->nodes),
                                             .flows = (uint32_t)random_between(&r, 1, 8)};
 
-    /* The state machine is the only bottleneck. */
+    plan->overload.pause_ns = random_between(&r, 50 * SIM_MS, 700 * SIM_MS);
+    plan->overload.flush_ns = plan_log_uniform(&r, 100 * SIM_US, 50 * SIM_MS);
+
+    /* The state machine is the only bottleneck. A command that has an entry to itself takes a page of the journal until
+     * it is committed, so on a long link the smallest journal would be full at half of the capacity. */
+    plan->journal_bytes = MAX(plan->journal_bytes, UINT64_C(2) << 20);
     plan->delay_ns_min = plan->delay_ns_max = plan->overload.link_ns;
     plan->election_timeout_ns = SIM_S;
     plan->heartbeat_ns = 200 * SIM_MS;
@@ -533,8 +539,10 @@ void plan_print(const struct sim_plan *plan, FILE *to)
     for (unsigned i = 0; i < plan->nodes; i++)
         fprintf(to, "%s%" PRIu64, i == 0 ? " memtables=" : ",", plan->memtable_bytes[i]);
     if (plan->overload.command_ns != 0)
-        fprintf(to, " overload(command=%" PRIu64 "us load=%u%% nodes=%u flows=%u)", plan->overload.command_ns / SIM_US,
-                plan->overload.percent, plan->overload.nodes, plan->overload.flows);
+        fprintf(to,
+                " overload(command=%" PRIu64 "us load=%u%% nodes=%u flows=%u pause=%" PRIu64 "ms flush=%" PRIu64 "us)",
+                plan->overload.command_ns / SIM_US, plan->overload.percent, plan->overload.nodes, plan->overload.flows,
+                plan->overload.pause_ns / SIM_MS, plan->overload.flush_ns / SIM_US);
     if (plan->sustained.keys != 0)
         fprintf(to, " sustained(keys=%u value=%u)", plan->sustained.keys, plan->sustained.value_bytes);
     if (plan->has_service) fprintf(to, " service keys=%u", plan->sessions.keys_max);

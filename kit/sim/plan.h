@@ -77,6 +77,8 @@ struct plan_overload {
     uint64_t link_ns;      /* the longest delay of a message */
     uint32_t percent;      /* the greedy client offers this much of the capacity */
     uint32_t nodes, flows; /* to which that client sends; per node */
+    uint64_t pause_ns;     /* beside light loads: how long a timer or a query takes */
+    uint64_t flush_ns;     /* the same for a flush of a disk */
 };
 
 struct sim_plan {

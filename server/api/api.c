@@ -53,7 +53,7 @@ static void on_tick(uv_timer_t *timer)
     struct api *api = timer->data;
     uint64_t now_ns = api_now_ns(api);
 
-    pacer_configure(&api->pacer, turns_options(api));
+    turns_observe(api);
     failures_note_obstacle(api);
     calls_expire(api, now_ns);
     calls_retry(api);

@@ -216,6 +216,39 @@ uint64_t node_commit_estimate_ns(const struct node *node)
     return commit_ns + (leader < RAFT_MEMBERS_MAX ? node_round_trip_ns(&node->replication, leader) / 2 : 0);
 }
 
+/* NULL = the state machine is not running. */
+static const struct channel_board *node_machine_board(const struct node *node)
+{
+    const bool runs = node_is_operational(node) && child_runs(node->apply.machine->child);
+    return runs ? node->apply.machine->child->channel.board : NULL;
+}
+
+struct node_machine_time node_machine_time(const struct node *node)
+{
+    const struct channel_board *board = node_machine_board(node);
+    if (board == NULL) return (struct node_machine_time){0};
+
+    return (struct node_machine_time){.command_ns = board->costs.command_ms * NODE_MS,
+                                      .pause_ns = board->costs.pause_ms * NODE_MS};
+}
+
+bool node_command_cost(const struct node *node, log_position position, uint64_t *ret_ns)
+{
+    const struct channel_board *board = node_machine_board(node);
+    *ret_ns = 0;
+    if (board == NULL) return false;
+
+    if (position <= board->applied_position) {
+        *ret_ns = costs_find_ms(&board->costs, position) * NODE_MS;
+        return true;
+    }
+
+    /* The child is untrusted, so read the divisor only once. */
+    const uint64_t commands = board->commands;
+    if (commands > 0) *ret_ns = board->costs.command_ms * NODE_MS / commands;
+    return false;
+}
+
 uint32_t node_retry_after_ms(const struct node *node)
 {
     (void)node;

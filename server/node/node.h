@@ -531,6 +531,17 @@ bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MA
 /* How long a command of this node's clients takes without a backlog, apart from the state machine's work. */
 uint64_t node_commit_estimate_ns(const struct node *node);
 
+/* What this node's state machine has spent its time on. Each of its processes begins at zero. */
+struct node_machine_time {
+    uint64_t command_ns; /* the commands of all nodes */
+    uint64_t pause_ns;   /* ticks and queries */
+};
+struct node_machine_time node_machine_time(const struct node *node);
+
+/* What the command at this position has cost this node's state machine. Returns false if the command is not applied
+ * here yet; *ret_ns is then the average of all commands. */
+bool node_command_cost(const struct node *node, log_position position, uint64_t *ret_ns);
+
 /* How long a client should wait after EFULL. */
 uint32_t node_retry_after_ms(const struct node *node);
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pacer.c - the windows and the turns of admission control. See pacer.h.
+/* pacer.c - the costs, the windows and the turns of admission control. See pacer.h.
  *
- * Windows change only when a command finishes or the options change. So a group is in its parent's queue exactly when
- * it could begin a command, and finding the next waiter needs no search. */
+ * The window of a client or a flow changes only when one of its commands begins or finishes. So a group is in its
+ * parent's queue exactly when it could begin a command, and finding the next waiter needs no search. */
 #include "server/pacer/pacer.h"
 
 #include <stddef.h>
@@ -13,15 +13,20 @@
 #define PACER_MS UINT64_C(1000000)
 
 #define PACER_BACKLOG_NS (100 * PACER_MS)  /* the horizon of a cluster whose commits take no time */
-#define PACER_PEAK_NS    (2000 * PACER_MS) /* how long a group keeps a window that it does not use */
+#define PACER_PEAK_NS    (2000 * PACER_MS) /* how long an unused window, a past pause or an old cost counts */
+#define PACER_START_NS   (2 * PACER_MS)    /* the first window allows a command for each such part of a commit */
+#define PACER_SHARE_NS   (1000 * PACER_MS) /* the nodes' shares are averaged over this time */
 #define PACER_RESERVE_NS (1000 * PACER_MS) /* a call with this much time left is never rejected */
 
 #define PACER_COMMIT_NS_MAX (10000 * PACER_MS) /* a longer commit is an outage */
+#define PACER_PAUSE_NS_MAX  (1000 * PACER_MS)  /* a longer pause widens the budget no further */
 
 enum {
-    PACER_ANSWER = 256, /* one answer, in the unit of pacer_group.answers */
-    PACER_GROWTH = 4,   /* a window is at most this many times the peak */
-    PACER_ROUNDS = 4,   /* how often the groups of a queue should all get a turn within a horizon */
+    PACER_SHARE_PERCENT_MIN = 25,
+    PACER_YIELD_PERCENT = 90, /* of the other nodes' recent use, a node leaves them this much */
+    PACER_SAMPLES_MIN = 8,    /* a cost is the average of at least this many commands, if they fit into a horizon */
+    PACER_GROWTH = 4,         /* a window is at most this many times the peak */
+    PACER_ROUNDS = 4,         /* how often the groups of a queue should all get a turn within a horizon */
 };
 
 static_assert(offsetof(struct pacer_group, place) == 0, "a place in a queue of groups can be cast to its group");
@@ -67,81 +72,181 @@ static inline void pacer_requeue(struct pacer_group *flow)
     }
 }
 
-/* --- windows --- */
+/* --- costs --- */
 
-/* How many commands are answered within period_ns, if these answers took took_ns. The clock may count only
- * milliseconds, so one is added. */
-static uint64_t pacer_extrapolate(uint64_t answers, uint64_t took_ns, uint64_t period_ns)
+/* The average covers as many commands as are pending, so a slow command raises the expected work by just its own time.
+ * It covers no more than a horizon of work, and one long command alone counts as a horizon. So cheap commands that
+ * follow long ones are soon known to be cheap. */
+static void pacer_cost_add(const struct pacer *pacer, struct pacer_cost *cost, uint64_t cost_ns, uint32_t pending)
 {
-    return (answers * period_ns / (took_ns + PACER_MS) + PACER_ANSWER / 2) / PACER_ANSWER;
+    const uint64_t believed_ns = MIN(cost_ns, MAX(cost->latest_ns, pacer->horizon_ns));
+    cost->latest_ns = cost_ns;
+    cost->measured_ns = pacer->observed_ns;
+
+    cost->samples = MIN(cost->samples + 1, MAX(pending, PACER_SAMPLES_MIN));
+    if (cost->average_ns * (cost->samples - 1) > pacer->horizon_ns)
+        cost->samples = (uint32_t)(pacer->horizon_ns / cost->average_ns) + 1;
+    cost->average_ns = (cost->average_ns * (cost->samples - 1) + believed_ns) / cost->samples;
 }
 
-static void pacer_resize_window(const struct pacer *pacer, struct pacer_group *group)
+/* An answer without a cost is measured by the local state machine, which applies the same commands. That one is often a
+ * little behind the leader's, so the command is remembered, and looked up again at the next answer. */
+static void pacer_cost_add_local(const struct pacer *pacer, struct pacer_cost *cost, uint64_t position,
+                                 uint32_t pending)
 {
-    /* Only the node's window should limit a steady load, because turns share it fairly. The windows of clients and
-     * flows are wider. They keep expensive commands from filling a window that cheap commands have opened. */
-    const uint64_t period_ns = group->parent == NULL ? pacer->horizon_ns : 2 * pacer->horizon_ns;
+    const bool is_first_look = cost->awaited == 0;
+    if (is_first_look) cost->awaited = position;
 
-    /* Several nodes feed one log. The extra command makes their shares converge, like TCP's additive increase. */
-    uint64_t window = pacer_extrapolate(group->answers, group->busy_ns, period_ns) + 1;
+    uint64_t cost_ns;
+    const bool is_applied = pacer->options.read_local_cost(pacer->options.context, cost->awaited, &cost_ns);
 
-    /* A few cheap commands prove little about a large burst (RFC 7661). And while the average still remembers cheap
-     * commands, expensive ones must not widen the window. */
-    window = MIN(window, (uint64_t)PACER_GROWTH * group->peak);
-    if (window > group->window) {
-        const uint64_t latest = pacer_extrapolate(group->latest_answers, group->latest_ns, period_ns) + 1;
-        window = MAX(group->window, MIN(window, latest));
+    if (is_applied) {
+        cost->awaited = is_first_look ? 0 : position;
+        pacer_cost_add(pacer, cost, cost_ns, pending);
+    } else if (cost->samples == 0 && !is_first_look) {
+        /* The state machine may be far behind. Until it has caught up, its average is better than no estimate. */
+        cost->average_ns = cost_ns;
+        cost->is_guessed = true;
     }
-
-    window = MAX(window, pacer->options.window_min);
-    group->window = (uint32_t)MIN(window, pacer->options.window_max);
 }
 
-/* Add the time since the last answer, and keep only about one horizon of the past before that. An old peak is
- * forgotten. */
-static void pacer_count_time(const struct pacer *pacer, struct pacer_group *group, uint64_t now_ns)
+static void pacer_cost_learn(const struct pacer *pacer, struct pacer_cost *cost, struct pacer_outcome outcome,
+                             uint32_t pending)
 {
-    if (group->busy_ns > pacer->horizon_ns) {
-        group->answers = group->answers * pacer->horizon_ns / group->busy_ns;
-        group->cost_ns = group->cost_ns / (group->busy_ns / 1024) * (pacer->horizon_ns / 1024);
-        group->pending_ns = group->pending_ns / (group->busy_ns / 1024) * (pacer->horizon_ns / 1024);
-        group->busy_ns = pacer->horizon_ns;
-    }
+    if (outcome.has_cost)
+        pacer_cost_add(pacer, cost, outcome.cost_ns, pending);
+    else
+        pacer_cost_add_local(pacer, cost, outcome.position, pending);
+}
 
-    if (now_ns - group->peak_ns > PACER_PEAK_NS) group->peak = 0;
+/* A new flow is expected to be like its method. */
+static const struct pacer_cost *pacer_cost_of(const struct pacer_group *group)
+{
+    return group->cost.samples > 0 || group->method == NULL ? &group->cost : group->method;
+}
 
-    group->latest_answers = 0;
-    group->latest_ns = now_ns - group->counted_ns;
-    group->busy_ns += group->latest_ns;
-    group->pending_ns += group->latest_ns * group->pending;
-    group->counted_ns = now_ns;
+/* How much of the budget a command takes. A single long command must neither keep all others out, nor leave the state
+ * machine idle after it, so it takes two to fill the budget. A command of unknown cost counts as a long one. */
+static uint64_t pacer_weight_ns(const struct pacer *pacer, const struct pacer_cost *cost)
+{
+    const uint64_t weight_ns_max = pacer->horizon_ns / 8 * 5;
+    return cost->samples > 0 || cost->is_guessed ? MIN(cost->average_ns, weight_ns_max) : weight_ns_max;
+}
+
+/* Bring the pacer's sums up to date, after any change to a flow. */
+static void pacer_count_work(struct pacer *pacer, struct pacer_group *flow)
+{
+    const struct pacer_cost *cost = pacer_cost_of(flow);
+    const uint64_t weight_ns = pacer_weight_ns(pacer, cost);
+    const struct pacer_work work = {.pending_ns = flow->pending * weight_ns,
+                                    .known_ns = cost->samples > 0 ? flow->pending * weight_ns : 0,
+                                    .waiting_ns = flow->queue_length * MAX(cost->average_ns, weight_ns)};
+
+    pacer->work.pending_ns += work.pending_ns - flow->work.pending_ns;
+    pacer->work.known_ns += work.known_ns - flow->work.known_ns;
+    pacer->work.waiting_ns += work.waiting_ns - flow->work.waiting_ns;
+    flow->work = work;
+}
+
+/* --- the budget --- */
+
+/* The work that all nodes together may have pending. Commands that collect during a timer or a query may all follow it.
+ * Otherwise they would get only one horizon between two timers, however long those take. */
+static uint64_t pacer_budget_ns(const struct pacer *pacer)
+{
+    return pacer->horizon_ns + pacer->pause_ns;
+}
+
+static bool pacer_has_budget(const struct pacer *pacer)
+{
+    return 100 * pacer->work.pending_ns < pacer->share_percent * pacer_budget_ns(pacer) ||
+           pacer->node.pending < pacer->options.window_min;
 }
 
 void pacer_configure(struct pacer *pacer, struct pacer_options options)
 {
     lk_assert(options.window_min > 0);
 
-    /* A command takes commit_ns even without a backlog. A horizon below that would shrink the windows to nothing. */
-    pacer->horizon_ns = PACER_BACKLOG_NS + 2 * MIN(options.commit_ns, PACER_COMMIT_NS_MAX);
+    /* The state machine needs work for as long as the next commands are on their way. */
+    options.commit_ns = MIN(options.commit_ns, PACER_COMMIT_NS_MAX);
+    pacer->horizon_ns = PACER_BACKLOG_NS + 2 * options.commit_ns;
     pacer->options = options;
-    pacer_resize_window(pacer, &pacer->node);
+    pacer->node.window = MIN(pacer->node.window, options.window_max);
+}
+
+/* The increase of a total that returns to zero when the state machine restarts. */
+static uint64_t pacer_increase_ns(uint64_t before_ns, uint64_t after_ns)
+{
+    return after_ns - MIN(after_ns, before_ns);
+}
+
+/* All nodes feed one log, so each leaves the others nearly the part of the time that they have recently used. Taking
+ * a little more makes the shares of busy nodes converge. */
+static void pacer_update_share(struct pacer *pacer, uint64_t command_ns, uint64_t passed_ns)
+{
+    const uint64_t period_ms = PACER_SHARE_NS / PACER_MS;
+    const uint64_t kept_ms = period_ms - MIN(passed_ns / PACER_MS, period_ms);
+
+    pacer->total_ns = pacer->total_ns / period_ms * kept_ms + command_ns;
+    pacer->own_ns = pacer->own_ns / period_ms * kept_ms + pacer->unobserved_ns;
+    pacer->unobserved_ns = 0;
+
+    const uint64_t foreign_ns = pacer->total_ns - MIN(pacer->own_ns, pacer->total_ns);
+    const uint64_t foreign_percent = PACER_YIELD_PERCENT * foreign_ns / MAX(pacer->total_ns, pacer->horizon_ns);
+    pacer->share_percent = MAX(100 - foreign_percent, PACER_SHARE_PERCENT_MIN);
+}
+
+void pacer_observe(struct pacer *pacer, struct pacer_machine_time time, uint64_t now_ns)
+{
+    if (pacer->observed_ns == 0) pacer->observed = time;
+
+    const uint64_t command_ns = pacer_increase_ns(pacer->observed.command_ns, time.command_ns);
+    pacer_update_share(pacer, command_ns, now_ns - pacer->observed_ns);
+
+    /* A pause is added to the total at its end, so one observation sees all of it. */
+    const uint64_t pause_ns = MIN(pacer_increase_ns(pacer->observed.pause_ns, time.pause_ns), PACER_PAUSE_NS_MAX);
+    if (pause_ns >= pacer->pause_ns || now_ns - pacer->paused_ns > PACER_PEAK_NS) {
+        pacer->pause_ns = pause_ns;
+        pacer->paused_ns = now_ns;
+    }
+
+    pacer->observed = time;
+    pacer->observed_ns = now_ns;
+}
+
+/* --- windows --- */
+
+/* The first window is larger where each step of growth takes longer. */
+static uint32_t pacer_first_window(const struct pacer *pacer)
+{
+    return PACER_GROWTH + (uint32_t)(pacer->options.commit_ns / PACER_START_NS);
+}
+
+/* A few cheap commands prove little about a large burst (RFC 7661). So a window grows only as far as it is used, and
+ * shrinks when it is not. */
+static void pacer_resize_window(const struct pacer *pacer, struct pacer_group *group, uint32_t used, uint64_t now_ns)
+{
+    uint64_t window = MAX(pacer_first_window(pacer), (uint64_t)PACER_GROWTH * used);
+    if (window < group->window && now_ns - group->window_ns <= PACER_PEAK_NS) return;
+
+    window = MAX(window, pacer->options.window_min);
+    group->window = (uint32_t)MIN(window, pacer->options.window_max);
+    group->window_ns = now_ns;
 }
 
 void pacer_group_open(const struct pacer *pacer, struct pacer_group *group, struct pacer_group *parent,
                       uint64_t bytes_max)
 {
-    /* A fraction of an answer in no time allows the first window, and the first real answer outweighs it. */
-    *group = (struct pacer_group){
-        .parent = parent, .bytes_max = bytes_max, .window = PACER_GROWTH, .answers = PACER_ANSWER / 16, .peak = 1};
+    *group = (struct pacer_group){.parent = parent, .bytes_max = bytes_max};
     TAILQ_INIT(&group->queue);
-    pacer_resize_window(pacer, group);
+    pacer_resize_window(pacer, group, 0, 0);
 }
 
 void pacer_open(struct pacer *pacer, struct pacer_options options)
 {
-    *pacer = (struct pacer){.options = options, .horizon_ns = PACER_BACKLOG_NS};
-    pacer_group_open(pacer, &pacer->node, NULL, UINT64_MAX);
+    *pacer = (struct pacer){.share_percent = 100};
     pacer_configure(pacer, options);
+    pacer_group_open(pacer, &pacer->node, NULL, UINT64_MAX);
 }
 
 /* --- commands --- */
@@ -156,23 +261,24 @@ bool pacer_admits(const struct pacer *pacer, const struct pacer_group *flow, con
         const bool must_yield = has_turn ? group->turn_left == 0 && group->parent != NULL : group->queue_length > 0;
         if (must_yield) return false;
     }
-    return true;
+    return pacer_has_budget(pacer);
 }
 
-bool pacer_is_in_time(const struct pacer *pacer, const struct pacer_waiter *waiter, uint64_t left_ns)
+bool pacer_is_in_time(const struct pacer *pacer, const struct pacer_group *flow, const struct pacer_waiter *waiter,
+                      uint64_t left_ns)
 {
-    const struct pacer_group *node = &pacer->node;
     if (left_ns >= PACER_RESERVE_NS) return true;
 
-    /* An idle node tries any new command, or an old estimate could reject all commands forever. */
-    if (node->pending == 0 && pacer->turn != waiter) return true;
+    /* Only an admitted command can correct an estimate. So an idle node tries any new command, and an idle flow is not
+     * judged by an old cost. */
+    if (pacer->node.pending == 0 && pacer->turn != waiter) return true;
 
-    /* The rate under a light load says nothing about a burst, whose commands share their commits. So it counts only once
-     * the average command takes a quarter of this one's time. */
-    if (node->answers * (left_ns / 4 / PACER_ANSWER) > node->pending_ns) return true;
+    const struct pacer_cost *cost = pacer_cost_of(flow);
+    const bool is_old = flow->pending == 0 && pacer->observed_ns - cost->measured_ns > PACER_PEAK_NS;
+    const uint64_t own_ns = cost->samples == 0 || is_old ? 0 : cost->average_ns;
 
-    /* The command is answered after those that are pending. Half of the time is kept as a margin. */
-    return pacer_extrapolate(node->answers, node->busy_ns, left_ns / 2) > node->pending;
+    /* The log also holds the other nodes' commands. Half of the time is kept as a margin. */
+    return 100 * (pacer->work.known_ns + own_ns) <= pacer->share_percent * (left_ns / 2);
 }
 
 void pacer_begin(struct pacer *pacer, struct pacer_group *flow, uint64_t bytes, uint64_t now_ns)
@@ -180,14 +286,8 @@ void pacer_begin(struct pacer *pacer, struct pacer_group *flow, uint64_t bytes, 
     lk_assert(flow->parent != NULL);
 
     for (struct pacer_group *group = flow; group != NULL; group = group->parent) {
-        /* Idle time is not counted, but after a long rest the window has to grow again. */
-        if (group->pending == 0) {
-            group->counted_ns = now_ns;
-            if (now_ns - group->peak_ns > PACER_PEAK_NS) {
-                group->peak = 1;
-                pacer_resize_window(pacer, group);
-            }
-        }
+        /* After a long rest, the window has to grow again. */
+        if (group->pending == 0) pacer_resize_window(pacer, group, 0, now_ns);
 
         group->pending++;
         group->pending_bytes += bytes;
@@ -198,50 +298,72 @@ void pacer_begin(struct pacer *pacer, struct pacer_group *flow, uint64_t bytes, 
         if (group->turn_left == 0 && group->place.group != NULL) pacer_queue_remove(&group->place);
     }
 
+    pacer_count_work(pacer, flow);
     pacer_requeue(flow);
 }
 
-void pacer_finish(struct pacer *pacer, struct pacer_group *flow, uint64_t bytes, bool is_answered, uint64_t now_ns)
+static void pacer_count_answer(struct pacer *pacer, struct pacer_group *flow, struct pacer_outcome outcome,
+                               uint64_t now_ns)
+{
+    /* A burst that had to wait for its first cost must not also lose a step of growth. */
+    const bool has_waited_for_cost = flow->queue_length > 0 && pacer_cost_of(flow)->samples == 0;
+    const uint32_t used_min = has_waited_for_cost ? pacer_first_window(pacer) : 0;
+
+    if (flow->method != NULL) pacer_cost_learn(pacer, flow->method, outcome, pacer->node.pending);
+    pacer_cost_learn(pacer, &flow->parent->cost, outcome, flow->parent->pending);
+    pacer_cost_learn(pacer, &flow->cost, outcome, flow->pending);
+
+    /* While the average still remembers cheap commands, expensive ones must not widen the flow's window. */
+    const bool is_wide_enough = flow->window * flow->cost.latest_ns >= pacer_budget_ns(pacer);
+
+    for (struct pacer_group *group = flow; group != NULL; group = group->parent) {
+        uint32_t used = MAX(group->pending, used_min);
+        if (group == flow && is_wide_enough) used = MIN(used, flow->window / PACER_GROWTH);
+        pacer_resize_window(pacer, group, used, now_ns);
+    }
+
+    pacer->unobserved_ns += outcome.has_cost ? outcome.cost_ns : pacer_cost_of(flow)->average_ns;
+    pacer->answered_ns = now_ns;
+}
+
+void pacer_finish(struct pacer *pacer, struct pacer_group *flow, uint64_t bytes, struct pacer_outcome outcome,
+                  uint64_t now_ns)
 {
     lk_assert(flow->pending > 0);
 
-    /* Commands are applied in order, so the time since the node's previous answer was spent on this one. */
-    const uint64_t cost_ns = now_ns - pacer->node.counted_ns;
-    const uint64_t answer = is_answered ? PACER_ANSWER : 0;
+    if (outcome.has_cost || outcome.position != 0) pacer_count_answer(pacer, flow, outcome, now_ns);
 
     for (struct pacer_group *group = flow; group != NULL; group = group->parent) {
-        const bool is_later = now_ns != group->counted_ns;
-        if (is_later) pacer_count_time(pacer, group, now_ns);
-        group->cost_ns += cost_ns;
-        group->answers += answer;
-        group->latest_answers += answer;
-
-        if (group->pending >= group->peak) {
-            group->peak = group->pending;
-            group->peak_ns = now_ns;
-        }
-
         group->pending--;
         group->pending_bytes -= bytes;
-
-        /* Further answers at the same time can only widen the window, so most of them need no division. */
-        if (is_later || group->window < PACER_GROWTH * group->peak) pacer_resize_window(pacer, group);
     }
 
+    pacer_count_work(pacer, flow);
     pacer_requeue(flow);
 }
 
 /* --- turns --- */
 
-void pacer_wait(struct pacer_group *flow, struct pacer_waiter *waiter, bool is_first)
+void pacer_wait(struct pacer *pacer, struct pacer_group *flow, struct pacer_waiter *waiter, bool is_first)
 {
     pacer_queue_add(flow, waiter, is_first);
+    pacer_count_work(pacer, flow);
     pacer_requeue(flow);
 }
 
 uint64_t pacer_wait_ns_max(uint64_t left_ns)
 {
     return left_ns - MIN(left_ns / 2, PACER_RESERVE_NS);
+}
+
+bool pacer_drains_in_time(const struct pacer *pacer, uint64_t left_ns, uint64_t now_ns)
+{
+    /* Costs predict nothing if commands wait for something other than the budget. */
+    if (pacer_has_budget(pacer)) return false;
+
+    /* A state machine that has stopped answering may stay silent for as long again. */
+    const uint64_t work_ns = 100 * (pacer->work.pending_ns + pacer->work.waiting_ns) / pacer->share_percent;
+    return work_ns + (now_ns - pacer->answered_ns) <= left_ns / 4 * 3;
 }
 
 void pacer_leave(struct pacer *pacer, struct pacer_waiter *waiter)
@@ -251,6 +373,7 @@ void pacer_leave(struct pacer *pacer, struct pacer_waiter *waiter)
     if (flow == NULL) return;
 
     pacer_queue_remove(waiter);
+    pacer_count_work(pacer, flow);
     pacer_requeue(flow);
 }
 
@@ -262,7 +385,7 @@ static struct pacer_group *pacer_first_group(const struct pacer *pacer, struct p
 
     /* Turns have equal time. With equal counts, cheap commands would be as slow as a neighbour's expensive ones. */
     const uint64_t turn_ns = pacer->horizon_ns / PACER_ROUNDS / parent->queue_length;
-    const uint64_t commands = pacer_extrapolate(group->answers, group->cost_ns, turn_ns);
+    const uint64_t commands = turn_ns / (pacer_weight_ns(pacer, pacer_cost_of(group)) + 1);
 
     group->turn_left = (uint32_t)MAX(1, MIN(commands, group->window));
     return group;
@@ -271,7 +394,7 @@ static struct pacer_group *pacer_first_group(const struct pacer *pacer, struct p
 struct pacer_waiter *pacer_next(struct pacer *pacer)
 {
     pacer->turn = NULL;
-    if (pacer->node.queue_length == 0 || !pacer_group_has_space(&pacer->node)) return NULL;
+    if (pacer->node.queue_length == 0 || !pacer_group_has_space(&pacer->node) || !pacer_has_budget(pacer)) return NULL;
 
     struct pacer_group *client = pacer_first_group(pacer, &pacer->node);
     struct pacer_group *flow = pacer_first_group(pacer, client);

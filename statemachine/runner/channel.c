@@ -361,7 +361,8 @@ bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
         .position = head.copy_position,
         .reply = {head.error, head.code, head.index, head.position, body, body_bytes,
                   .is_repeated = head.copy_position != 0 && head.position != head.copy_position,
-                  .is_provisional = head.is_provisional != 0},
+                  .is_provisional = head.is_provisional != 0, .has_cost = head.copy_position != 0,
+                  .cost_ms = (uint16_t)head.cost_ms},
     };
 
     if (head.duration_bytes == sizeof ret->query_ns) memcpy(&ret->query_ns, body + body_bytes, sizeof ret->query_ns);

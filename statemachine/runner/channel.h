@@ -23,6 +23,7 @@
 #include "statemachine/comparison/findings.h"
 #include "statemachine/map/map.h"
 #include "statemachine/runtime.h"
+#include "statemachine/runner/costs.h"
 #include "statemachine/runner/key_alerts.h"
 #include "statemachine/runner/mailbox.h"
 #include "statemachine/runner/metrics.h"
@@ -213,6 +214,7 @@ struct channel_board {
     _Atomic raft_index unmapped_index;
     _Atomic uint64_t queries_run, batches, session_count, key_count, session_due_ns, tick_due_ns;
     struct key_alerts key_alerts;
+    struct cost_board costs;
     _Atomic uint64_t shards; /* the runtime writes these two */
     _Atomic uint32_t served_epochs[BUCKETS];
     _Atomic uint64_t snapshot_interval, apply_ns;
@@ -314,6 +316,7 @@ struct answer_record {
     int16_t error;
     uint8_t duration_bytes; /* the size of the query_ns that follows the reply; 0 = none */
     uint8_t is_provisional; /* as in struct reply */
+    uint64_t cost_ms;       /* the same */
 };
 
 /* A record in `events` counts only when applied_position has reached the record's position (W2). */

@@ -58,6 +58,7 @@ struct run {
     struct runner *runner;
     uint64_t bytes;              /* of the entries that this run has entered */
     uint64_t began_ns, spent_ns; /* by runner_clock_ns() */
+    uint64_t measured_ms;        /* by runner_coarse_ms(): when the run began, or its last command ended */
     bool complete;               /* the run takes no further entry */
     bool has_mapped_entry;       /* the run reads from the mapped log, so wake the node when it ends */
 
@@ -271,6 +272,12 @@ struct runner {
 /* The runner whose query the calling thread is running; NULL = none. A plugin may share code between its queries and
  * snapshot_write(), and the writer thread must never be told to return. */
 extern _Thread_local const struct runner *runner_in_query;
+
+/* 0 without a clock. */
+static inline uint64_t runner_coarse_ms(const struct runner *runner)
+{
+    return runner->env.coarse_ms != NULL ? runner->env.coarse_ms(runner->env.context) : 0;
+}
 
 /* 0 without a clock. */
 static inline uint64_t runner_clock_ns(const struct runner *runner)

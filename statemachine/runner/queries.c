@@ -345,6 +345,7 @@ bool runner_answer_queries(struct runner *runner)
         if (runner->readers.is_interrupted || runner->step.is_pending || count == QUERIES_A_STEP_MAX ||
             spent_ns >= RUN_NS) {
             runner->queries_busy_ns += spent_ns;
+            if (spent_ns >= RUN_NS) runner->board->costs.pause_ms += spent_ns / LOCKSTEP_MILLISECONDS(1);
             return true;
         }
     }

@@ -32,6 +32,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include <xxhash.h>
 
@@ -470,6 +471,24 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
     answer_command(runner, &answer);
 }
 
+/* Tell admission control how long the current command has taken. */
+static void command_measure_cost(struct runner *runner)
+{
+    struct run *run = &runner->run;
+    const uint64_t spent_ms = runner_coarse_ms(runner) - run->measured_ms;
+    if (spent_ms == 0) return;
+
+    run->measured_ms += spent_ms;
+    if (command_is_tick(run->command.kind)) {
+        runner->board->costs.pause_ms += spent_ms;
+        return;
+    }
+
+    const uint64_t cost_ms = MIN(spent_ms, UINT16_MAX);
+    costs_add_command(&runner->board->costs, run->command.position, (uint16_t)cost_ms);
+    if (run->answer != NULL) memcpy(run->answer + offsetof(struct answer_record, cost_ms), &cost_ms, sizeof cost_ms);
+}
+
 /* Mark the current command as applied, and publish its answer.
  *
  * This is deliberately later than the state machine's call of answer(). If the state machine answers and then
@@ -478,6 +497,7 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
 static void publish_command(struct runner *runner)
 {
     struct run *run = &runner->run;
+    command_measure_cost(runner);
     board_set(&runner->board->applied_position, run->command.position);
     board_count(&runner->board->commands);
     if (run->answer != NULL) push_answer(runner, RECORD_APPLIED, run->answer_bytes);
@@ -766,6 +786,7 @@ void runner_apply_run(struct runner *runner)
     run->bytes = 0;
     run->has_mapped_entry &= run->in_entry;
     run->began_ns = runner_clock_ns(runner);
+    run->measured_ms = runner_coarse_ms(runner);
     runner_profile_resume(runner, false, run->began_ns);
     run->complete = run->ended = run->at_checkpoint = run->out_of_space = false;
 

@@ -74,6 +74,9 @@ struct runner_env {
     /* A monotonic clock that times queries and runs. May be NULL. */
     uint64_t (*now_ns)(void *context);
 
+    /* A monotonic clock that is cheap enough to read after every command (costs.h). NULL = commands cost nothing. */
+    uint64_t (*coarse_ms)(void *context);
+
     /* An unpredictable number for a query, also in a reader. NULL = queries are repeatable. */
     uint64_t (*random)(void *context);
 

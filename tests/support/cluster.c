@@ -116,6 +116,8 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
     p->error = outcome->error;
     p->code = outcome->code;
     p->position = outcome->position;
+    p->has_cost = outcome->has_cost;
+    p->cost_ms = outcome->cost_ms;
     if (outcome->error == 0 && p->command.kind == COMMAND_MACHINE) {
         uint64_t number;
         if (outcome->body_bytes != sizeof number) violated(m->cluster, "a reply is not the machine's");

@@ -90,8 +90,10 @@ struct cluster_proposal {
     uint8_t state;
     uint8_t node; /* the node that was asked */
     int error;
-    int32_t code;                /* with APPLIED */
-    log_position position;       /* with APPLIED */
+    int32_t code;          /* with APPLIED */
+    log_position position; /* with APPLIED */
+    bool has_cost;         /* as in struct reply, like the next member */
+    uint16_t cost_ms;
     struct node_command command; /* with APPLIED and COMMAND_SESSION_OPEN, .session is the new session */
     uint32_t number;             /* the number of the first proposal that carried this command */
 };

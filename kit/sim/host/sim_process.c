@@ -141,6 +141,12 @@ static uint64_t env_spent_ns(void *context)
     return ((struct sim_process *)context)->spent_ns;
 }
 
+/* In steps of 4 ms, as on most hosts. */
+static uint64_t env_spent_coarse_ms(void *context)
+{
+    return env_spent_ns(context) / 4000000 * 4;
+}
+
 static const uint8_t *env_log_at(void *context, uint64_t offset)
 {
     (void)context;
@@ -220,6 +226,7 @@ static void process_load(struct sim_process *process)
                                    .wake = sim_env_wake,
                                    .wait = env_wait,
                                    .now_ns = env_spent_ns,
+                                   .coarse_ms = env_spent_coarse_ms,
                                    .disk = sim_disk(process->host->disk),
                                    .state_directory = process->state_directory,
                                    .exit = env_map_failed,

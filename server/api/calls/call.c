@@ -373,12 +373,10 @@ static void call_deadline_passed(struct call *call)
 /* A call that has waited too long for its turn is rejected while its client still listens. */
 static void call_timer_fired(struct call *call)
 {
-    if (turn_is_awaited(call)) {
-        call->is_overloaded = true;
-        turn_resume(call);
-    } else {
+    if (turn_is_awaited(call))
+        turn_time_out(call);
+    else
         call_deadline_passed(call);
-    }
 }
 
 void calls_expire(struct api *api, uint64_t now_ns)

@@ -42,6 +42,7 @@ struct method_counts {
     char path[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1];
     uint64_t calls, ends[GRPC_UNAUTHENTICATED + 1]; /* begun; and ended, by their status */
     struct histogram durations; /* from the arrival of a request to its answer, or to the call's end */
+    struct pacer_cost cost;     /* of its commands */
 };
 
 /* The attempts at a call's current command or query. Zero before the first attempt. */
@@ -309,6 +310,9 @@ enum { TURN_LATER = 1 };
 /* The pacer's options as of now. */
 struct pacer_options turns_options(const struct api *api);
 
+/* Tell the pacer how the node and its state machine are doing. Call this on every tick. */
+void turns_observe(struct api *api);
+
 /* Whether commands of this kind take turns. The others are urgent, because they end an overload or limit its harm: a
  * worker's answers, and the requests of operators, relays and backups. Calls about sessions never ask for a turn. */
 bool turn_is_needed(uint32_t kind);
@@ -326,6 +330,9 @@ static inline bool turn_is_awaited(const struct call *call)
 
 /* End the call's wait, and let its method ask again. May end the call. */
 void turn_resume(struct call *call);
+
+/* The timer of a waiting call has fired. Rejects the call, unless its turn is about to come. May end the call. */
+void turn_time_out(struct call *call);
 
 /* Resume the calls whose turn has come. */
 void turns_serve(struct api *api);

@@ -259,6 +259,7 @@ struct api {
     uint32_t works_used;    /* the free list ends here, and the later works are not touched yet */
     uint32_t works_waiting; /* works whose call is still open */
     struct pacer pacer;
+    struct pacer_cost unnamed_cost; /* of the commands that are no method of a service */
     struct failures failures;
 
     uint32_t suspect_count; /* see rehearsals.c */

@@ -12,6 +12,9 @@
 
 enum { NODES = 2, LOADS = 3, LOG_MAX = 1 << 16 };
 
+/* How a node learns the costs. */
+enum costs { IN_ANSWERS, FROM_ITS_MACHINE, FROM_A_LATE_MACHINE, WAYS };
+
 /* A client with one flow, which sends like a stream. */
 struct load {
     struct pacer_waiter waiter;
@@ -26,23 +29,41 @@ struct load {
 static struct model {
     uint64_t now_ns, commit_ns;
     struct pacer pacers[NODES];
+    struct pacer_cost methods[NODES]; /* all loads call the same method */
     struct load loads[LOADS];
     struct {
         struct load *load;
-        uint64_t applied_ns;
+        uint64_t cost_ns, applied_ns;
     } log[LOG_MAX];
     uint64_t first, end;
     uint64_t idle_ns;        /* when the state machine will have applied the whole log */
     uint64_t backlog_ns_max; /* the longest time from a proposal to its answer */
+
+    enum costs costs;
+    uint64_t lag; /* by how many commands a late machine is behind */
+    struct pacer_machine_time time;
+    uint64_t timer_ns, timer_end_ns; /* of each timer in a chain; 0 = there is none */
 } model;
+
+static bool read_model_cost(const void *context, uint64_t position, uint64_t *ret_ns)
+{
+    (void)context;
+    const bool is_applied = position + (model.costs == FROM_A_LATE_MACHINE ? model.lag : 0) <= model.first;
+
+    *ret_ns = is_applied ? model.log[(position - 1) % LOG_MAX].cost_ns : model.time.command_ns / model.first;
+    return is_applied;
+}
 
 static void open_model(uint64_t commit_ns)
 {
     memset(&model, 0, sizeof model);
     model.now_ns = 10000 * MS;
     model.commit_ns = commit_ns;
-    for (unsigned i = 0; i < NODES; i++)
-        pacer_open(&model.pacers[i], (struct pacer_options){commit_ns, .window_min = 1, .window_max = LOG_MAX / NODES});
+    model.lag = 1;
+
+    const struct pacer_options options = {commit_ns, .window_min = 1, .window_max = LOG_MAX / NODES / 2,
+                                          .read_local_cost = read_model_cost};
+    for (unsigned i = 0; i < NODES; i++) pacer_open(&model.pacers[i], options);
 }
 
 static struct load *open_load(unsigned index, unsigned node, uint64_t cost_ns, uint64_t count)
@@ -51,20 +72,21 @@ static struct load *open_load(unsigned index, unsigned node, uint64_t cost_ns, u
     *load = (struct load){.pacer = &model.pacers[node], .cost_ns = cost_ns, .unsent = count, .in_flight_max = LOG_MAX};
     pacer_group_open(load->pacer, &load->client, &load->pacer->node, UINT64_MAX);
     pacer_group_open(load->pacer, &load->flow, &load->client, UINT64_MAX);
+    pacer_flow_set_method(&load->flow, &model.methods[node]);
     return load;
 }
 
 static void send_commands(struct load *load)
 {
     while (load->unsent > 0 && load->flow.pending < load->in_flight_max && load->waiter.group == NULL) {
-        if (load->left_ns != 0 && !pacer_is_in_time(load->pacer, &load->waiter, load->left_ns)) {
+        if (load->left_ns != 0 && !pacer_is_in_time(load->pacer, &load->flow, &load->waiter, load->left_ns)) {
             load->unsent--;
             load->rejected++;
             continue;
         }
 
         if (!pacer_admits(load->pacer, &load->flow, &load->waiter)) {
-            pacer_wait(&load->flow, &load->waiter, false);
+            pacer_wait(load->pacer, &load->flow, &load->waiter, false);
             return;
         }
 
@@ -73,8 +95,32 @@ static void send_commands(struct load *load)
         model.idle_ns = MAX(model.idle_ns, model.now_ns + model.commit_ns) + load->cost_ns;
         model.backlog_ns_max = MAX(model.backlog_ns_max, model.idle_ns - model.now_ns);
         model.log[model.end % LOG_MAX].load = load;
+        model.log[model.end % LOG_MAX].cost_ns = load->cost_ns;
         model.log[model.end++ % LOG_MAX].applied_ns = model.idle_ns;
     }
+}
+
+static void answer_commands(void)
+{
+    while (model.first < model.end && model.log[model.first % LOG_MAX].applied_ns <= model.now_ns) {
+        struct load *load = model.log[model.first % LOG_MAX].load;
+        const uint64_t cost_ns = model.log[model.first++ % LOG_MAX].cost_ns;
+        model.time.command_ns += cost_ns;
+
+        struct pacer_outcome outcome = {.position = model.first, .has_cost = model.costs == IN_ANSWERS};
+        if (outcome.has_cost) outcome.cost_ns = cost_ns;
+        pacer_finish(load->pacer, &load->flow, 0, outcome, model.now_ns);
+        load->answered++;
+    }
+}
+
+/* Each timer enters the log when the one before it has ended. */
+static void fire_timer(void)
+{
+    if (model.timer_ns == 0 || model.now_ns < model.timer_end_ns) return;
+
+    if (model.timer_end_ns != 0) model.time.pause_ns += model.timer_ns;
+    model.idle_ns = model.timer_end_ns = MAX(model.idle_ns, model.now_ns) + model.timer_ns;
 }
 
 /* Run in steps of a millisecond, like the API server's clock. The counts begin anew. */
@@ -90,19 +136,36 @@ static void run_for(unsigned ms)
                 send_commands((struct load *)waiter);
 
         model.now_ns += MS;
-        while (model.first < model.end && model.log[model.first % LOG_MAX].applied_ns <= model.now_ns) {
-            struct load *load = model.log[model.first++ % LOG_MAX].load;
-            pacer_finish(load->pacer, &load->flow, 0, true, model.now_ns);
-            load->answered++;
-        }
+        answer_commands();
+        fire_timer();
+        for (unsigned i = 0; i < NODES && model.now_ns % (50 * MS) == 0; i++)
+            pacer_observe(&model.pacers[i], model.time, model.now_ns);
     }
 }
 
-TEST_LOOP(loader_keeps_the_machine_busy_with_a_short_backlog, 0, 9)
+/* Send this many commands per second, whether or not earlier ones are answered. Returns the most that had to wait. */
+static uint64_t offer_for(struct load *load, uint64_t per_second, unsigned ms)
+{
+    uint64_t unsent_max = 0;
+    for (unsigned step = 0; step < ms; step++) {
+        load->unsent += (step + 1) * per_second / 1000 - step * per_second / 1000;
+        run_for(1);
+        unsent_max = MAX(unsent_max, load->unsent);
+    }
+    return unsent_max;
+}
+
+static bool is_in_time(const struct load *load, uint64_t left_ns)
+{
+    return pacer_is_in_time(load->pacer, &load->flow, &(struct pacer_waiter){0}, left_ns);
+}
+
+TEST_LOOP(loader_keeps_the_machine_busy_with_a_short_backlog, 0, 9 * WAYS)
 {
     static const uint64_t costs_ns[] = {50 * US, 10 * MS, 100 * MS}, commits_ns[] = {0, 20 * MS, 300 * MS};
-    const uint64_t cost_ns = costs_ns[_i % 3], commit_ns = commits_ns[_i / 3];
+    const uint64_t cost_ns = costs_ns[_i % 3], commit_ns = commits_ns[_i / 3 % 3];
     open_model(commit_ns);
+    model.costs = (enum costs)(_i / 9);
     const struct load *loader = open_load(0, 0, cost_ns, UINT64_MAX);
 
     run_for(7000);
@@ -111,16 +174,67 @@ TEST_LOOP(loader_keeps_the_machine_busy_with_a_short_backlog, 0, 9)
     ck_assert_uint_le(model.backlog_ns_max, 110 * MS + 2 * commit_ns + 2 * cost_ns);
 }
 
-TEST(first_burst_of_a_hundred_commands_takes_four_round_trips)
+TEST_LOOP(machine_that_is_far_behind_still_gives_an_estimate_that_rejects_nothing, 0, 2)
 {
+    const uint64_t cost_ns = _i == 0 ? 100 * US : 10 * MS;
     open_model(20 * MS);
-    const struct load *load = open_load(0, 0, 0, 100);
-    run_for(4 * 20);
+    model.costs = FROM_A_LATE_MACHINE;
+    model.lag = UINT32_MAX;
+    const struct load *loader = open_load(0, 0, cost_ns, UINT64_MAX);
+
+    run_for(1000);
+    run_for(2000);
+    ck_assert_uint_ge(loader->answered * cost_ns, 1900 * MS);
+    ck_assert_uint_le(model.backlog_ns_max, 200 * MS);
+    ck_assert(is_in_time(loader, MS));
+}
+
+TEST(first_burst_of_a_hundred_commands_takes_two_round_trips_on_a_long_link)
+{
+    open_model(100 * MS);
+    struct load *load = open_load(0, 0, 0, 100);
+    load->left_ns = 300 * MS;
+    run_for(2 * 100);
     ck_assert_uint_eq(load->answered, 100);
 
-    model.loads[0].unsent = 100;
-    run_for(20);
+    load->unsent = 100;
+    run_for(100);
     ck_assert_uint_eq(load->answered, 100);
+}
+
+TEST(new_flow_is_expected_to_be_like_its_method)
+{
+    open_model(100 * MS);
+    open_load(0, 0, 0, 1);
+    run_for(100);
+
+    const struct load *load = open_load(1, 0, 0, 50);
+    run_for(100);
+    ck_assert_uint_eq(load->answered, 50);
+}
+
+TEST_LOOP(commands_that_collect_during_a_timer_all_follow_it, 0, 4)
+{
+    static const uint64_t timers_ms[] = {200, 700}, costs_ns[] = {10 * US, 4 * MS};
+    open_model(MS);
+    model.timer_ns = timers_ms[_i % 2] * MS;
+    struct load *load = open_load(0, 0, costs_ns[_i / 2], 0);
+
+    offer_for(load, 100, 30000);
+    ck_assert_uint_le(offer_for(load, 100, 10000), timers_ms[_i % 2] / 10);
+}
+
+TEST(backlog_is_short_again_after_the_timers)
+{
+    open_model(MS);
+    model.timer_ns = 700 * MS;
+    open_load(0, 0, 10 * MS, UINT64_MAX);
+    run_for(5000);
+
+    model.timer_ns = 0;
+    run_for(4000);
+    run_for(1000);
+    ck_assert_uint_le(model.backlog_ns_max, 130 * MS);
 }
 
 TEST_LOOP(cheap_commands_leave_no_large_window_to_expensive_ones, 0, 3)
@@ -143,9 +257,10 @@ TEST_LOOP(cheap_commands_leave_no_large_window_to_expensive_ones, 0, 3)
     ck_assert_uint_le(model.backlog_ns_max, 300 * MS);
 }
 
-TEST(clients_share_time_rather_than_commands)
+TEST_LOOP(clients_share_time_rather_than_commands, 0, WAYS)
 {
     open_model(MS);
+    model.costs = (enum costs)_i;
     const struct load *cheap = open_load(0, 0, 200 * US, UINT64_MAX), *expensive = open_load(1, 0, 10 * MS, UINT64_MAX);
 
     run_for(5000);
@@ -172,14 +287,13 @@ TEST(command_is_too_late_only_behind_a_backlog)
 {
     open_model(MS);
     struct load *loader = open_load(0, 0, 10 * MS, UINT64_MAX);
-    const struct pacer_waiter caller = {0};
     run_for(2000);
-    ck_assert(pacer_is_in_time(loader->pacer, &caller, 300 * MS));
-    ck_assert(!pacer_is_in_time(loader->pacer, &caller, 150 * MS));
+    ck_assert(is_in_time(loader, 300 * MS));
+    ck_assert(!is_in_time(loader, 150 * MS));
 
     loader->unsent = 0;
     run_for(500);
-    ck_assert(pacer_is_in_time(loader->pacer, &caller, MS));
+    ck_assert(is_in_time(loader, MS));
 }
 
 TEST_LOOP(burst_with_short_deadlines_after_a_light_load_is_served, 0, 2)
@@ -195,4 +309,54 @@ TEST_LOOP(burst_with_short_deadlines_after_a_light_load_is_served, 0, 2)
     run_for(25);
     ck_assert_uint_eq(load->rejected, 0);
     ck_assert_uint_ge(load->answered, 60);
+}
+
+TEST(one_long_command_does_not_make_cheap_ones_too_late)
+{
+    open_model(70 * MS);
+    struct load *load = open_load(0, 0, 0, 10);
+    run_for(500);
+
+    load->cost_ns = 3000 * MS;
+    load->unsent = 1;
+    run_for(3100);
+
+    load->cost_ns = 0;
+    load->unsent = 50;
+    load->left_ns = 900 * MS;
+    run_for(500);
+    ck_assert_uint_eq(load->answered, 50);
+}
+
+TEST(old_cost_does_not_keep_a_flow_out_of_a_node_that_is_never_idle)
+{
+    open_model(5 * MS);
+    const struct load *once_expensive = open_load(0, 0, 400 * MS, 3);
+    run_for(1500);
+
+    open_load(1, 0, 0, 1)->in_flight_max = 1;
+    send_commands(&model.loads[1]);
+    ck_assert(!is_in_time(once_expensive, 500 * MS));
+
+    model.loads[1].unsent = UINT64_MAX;
+    run_for(2100);
+    send_commands(&model.loads[1]);
+    ck_assert(is_in_time(once_expensive, 500 * MS));
+}
+
+TEST(queue_drains_in_time_only_if_it_is_short_and_moves)
+{
+    static struct pacer_waiter waiters[40];
+    memset(waiters, 0, sizeof waiters);
+    open_model(MS);
+    struct load *load = open_load(0, 0, 10 * MS, UINT64_MAX);
+    run_for(2000);
+    while (pacer_next(load->pacer) != NULL) send_commands(load);
+
+    for (unsigned i = 0; i < 20; i++) pacer_wait(load->pacer, &load->flow, &waiters[i], false);
+    ck_assert(pacer_drains_in_time(load->pacer, 500 * MS, model.now_ns));
+    ck_assert(!pacer_drains_in_time(load->pacer, 500 * MS, model.now_ns + 200 * MS));
+
+    for (unsigned i = 20; i < 40; i++) pacer_wait(load->pacer, &load->flow, &waiters[i], false);
+    ck_assert(!pacer_drains_in_time(load->pacer, 500 * MS, model.now_ns));
 }

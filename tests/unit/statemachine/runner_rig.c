@@ -224,6 +224,12 @@ static uint64_t rig_now_ns(void *context)
     return rig->now_ns += rig->look_ns;
 }
 
+static uint64_t rig_coarse_ms(void *context)
+{
+    const struct runner_rig *rig = context;
+    return rig->now_ns / 1000000;
+}
+
 int rig_prepare(struct runner_rig *rig)
 {
     const struct runner_env env = {.context = rig,
@@ -238,6 +244,7 @@ int rig_prepare(struct runner_rig *rig)
                                    .disk_read_bytes = rig->disk_read_bytes,
                                    .exit = rig->exit,
                                    .readers = rig->readers,
+                                   .coarse_ms = rig->look_ns != 0 ? rig_coarse_ms : NULL,
                                    .now_ns = rig->look_ns != 0 ? rig_now_ns : NULL};
     rig_stop(rig);
     void *memory = mmap(NULL, channel_bytes(&rig->setup), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_runner_profile.c - a runner counts and times calls by method. */
+/* test_runner_profile.c - a runner counts and times calls by method, and tells admission control what they cost. */
 #include <stdio.h>
 
 #include "tests/support/unit.h"
@@ -148,4 +148,69 @@ TEST(invalid_and_surplus_names_share_a_row)
 
     ck_assert_str_eq(row_text(FIRST_NAMED), "0 1 0 0");
     ck_assert_str_eq(row_text(PROFILE_ROW_OTHER + PROFILE_COMMAND), "(other) 51 0 0");
+}
+
+enum { SLOW_MS = PROFILE_SLOW_NS / 1000000 };
+
+TEST(each_answer_has_the_cost_of_its_own_command_and_the_board_keeps_it)
+{
+    const struct cost_board *costs = &rig.channel.board->costs;
+    rig.channel.board->answer_from = 1;
+    rig.now_ns += PROFILE_SLOW_NS; /* idle time */
+    entry(&rig, "o", "s", "o");
+    apply_all();
+
+    for (log_position position = 1; position <= 3; position++) {
+        struct runner_answer answer;
+        ck_assert(rig_answer(&rig, &answer) && answer.reply.has_cost);
+        ck_assert_uint_eq(answer.reply.cost_ms, position == 2 ? SLOW_MS : 0);
+        ck_assert_uint_eq(costs_find_ms(costs, position), answer.reply.cost_ms);
+    }
+    ck_assert_uint_eq(costs_find_ms(costs, 2 + COSTS_RECENT_MAX), 0);
+    ck_assert_uint_eq(costs->command_ms, SLOW_MS);
+    ck_assert_uint_eq(costs->pause_ms, 0);
+}
+
+static int apply_slow_ticks(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    (void)machine, (void)replies;
+    for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;)
+        if (command->kind == LOCKSTEP_TICK) rig.now_ns += PROFILE_SLOW_NS;
+    return 0;
+}
+
+static int answer_slow_query(void *machine, const uint8_t *query, size_t bytes, struct lockstep_replies *replies)
+{
+    (void)machine, (void)query, (void)bytes;
+    rig.now_ns += PROFILE_SLOW_NS;
+    replies->answer(replies, LOCKSTEP_OK, 0, NULL, 0);
+    return 0;
+}
+
+static uint64_t never_due_ns(void *machine)
+{
+    (void)machine;
+    return UINT64_MAX;
+}
+
+TEST(ticks_and_queries_are_pauses_and_add_nothing_to_the_cost_of_commands)
+{
+    rig.machine.apply = apply_slow_ticks;
+    rig.machine.query = answer_slow_query;
+    rig.machine.due_ns = never_due_ns;
+    rig_start(&rig);
+    const struct cost_board *costs = &rig.channel.board->costs;
+
+    rig.kind = COMMAND_TICK;
+    entry(&rig, "");
+    rig.kind = COMMAND_MACHINE;
+    entry(&rig, "o");
+    apply_all();
+    ck_assert_uint_eq(costs->pause_ms, SLOW_MS);
+
+    ck_assert(rig_ask(&rig, (struct query_record){0}, "report"));
+    entry(&rig, "o");
+    apply_all();
+    ck_assert_uint_eq(costs->pause_ms, 2 * SLOW_MS);
+    ck_assert_uint_eq(costs->command_ms, 0);
 }

@@ -278,6 +278,20 @@ uint64_t node_commit_estimate_ns(const struct node *node)
     return 0;
 }
 
+struct node_machine_time node_machine_time(const struct node *node)
+{
+    (void)node;
+    return (struct node_machine_time){0};
+}
+
+bool node_command_cost(const struct node *node, log_position position, uint64_t *ret_ns)
+{
+    (void)node;
+    (void)position;
+    *ret_ns = 0;
+    return true;
+}
+
 uint32_t node_retry_after_ms(const struct node *node)
 {
     (void)node;
@@ -352,6 +366,8 @@ static void answer_one(struct node *node, int error)
             if (node->reply != NULL) outcome.body = node->reply, outcome.body_bytes = node->reply_bytes;
             outcome.position = ++node->position;
             outcome.index = 100 + node->position;
+            outcome.has_cost = true;
+            outcome.cost_ms = node->cost_ms;
         }
         node->owner.proposed(node->owner.context, asked->tag, &outcome);
     }

@@ -47,7 +47,8 @@ struct node {
     uint64_t position;    /* of the last applied command */
     const uint8_t *reply; /* the reply to give; NULL = echo the payload */
     uint32_t reply_bytes;
-    bool draining; /* inside fake_drain: the API server must not ask for anything */
+    uint16_t cost_ms; /* of every command */
+    bool draining;    /* inside fake_drain: the API server must not ask for anything */
     bool auto_answer;
 };
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_turns.c - admission control applies to every kind of call, and the status reports the calls that fail.
- * test_pacer.c and the simulator test the rule itself. Each test starts with a node that has no space in its window. */
+ * test_pacer.c and the simulator test the rule itself. Each test starts with a node that has no budget left. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -10,7 +10,8 @@
 #define COUNTER "/test.v1.Counter/"
 #define XX      slice_of("xx") /* a valid message of any type: a number in the unknown field 15 */
 
-enum { FIRST_WINDOW = 4, SECOND_NS = 1000 * API_MS };
+enum { UNKNOWN_MAX = 2 }; /* so many commands of unknown cost fill the budget */
+enum { SECOND_NS = 1000 * API_MS };
 enum way { PROPOSE, PROPOSE_WITHOUT_RETRIES, STREAM, SERVICE, SERVICE_STREAM, ENTITY, WAYS };
 
 static struct rig rig;
@@ -63,8 +64,8 @@ static void begin(void)
     client_open(&rig, 0);
     rig.host = 1;
     client_open(&rig, 1);
-    for (unsigned i = 0; i < FIRST_WINDOW; i++) send_by(PROPOSE, greedy, CLIENT_CALLS_MAX - 1 - i, 0);
-    ck_assert_uint_eq(rig.node.asked_count, FIRST_WINDOW);
+    for (unsigned i = 0; i < UNKNOWN_MAX; i++) send_by(PROPOSE, greedy, CLIENT_CALLS_MAX - 1 - i, 0);
+    ck_assert_uint_eq(rig.node.asked_count, UNKNOWN_MAX);
 }
 
 static void finish(void)
@@ -79,9 +80,9 @@ TEST_LOOP(command_waits_outside_the_log_until_its_turn, 0, WAYS)
 {
     const struct client_call *call = send_by((enum way)_i, greedy, 0, 0);
     rig_wait(&rig, 2000);
-    ck_assert_uint_eq(rig.node.asked_count, FIRST_WINDOW);
+    ck_assert_uint_eq(rig.node.asked_count, UNKNOWN_MAX);
 
-    answer(FIRST_WINDOW, 0);
+    answer(UNKNOWN_MAX, 0);
     answer(1, 0);
     ck_assert(call->ends == 1 && call->status == GRPC_OK);
 }
@@ -98,8 +99,21 @@ TEST_LOOP(command_that_cannot_be_served_in_time_is_rejected_and_never_proposed, 
     ck_assert_str_eq(call->retry_after, "250");
     ck_assert_str_eq(call->message, CALL_OVERLOADED);
 
-    answer(FIRST_WINDOW, 0);
+    answer(UNKNOWN_MAX, 0);
     ck_assert_uint_eq(fake_open_count(&rig.node), 0);
+}
+
+TEST(end_of_a_burst_is_served_after_half_of_its_time)
+{
+    rig.node.cost_ms = 50;
+    const struct client_call *last = NULL;
+    for (unsigned i = 0; i < 13; i++) last = send_by(PROPOSE, greedy, i, SECOND_NS);
+
+    while (fake_open_count(&rig.node) > 0) {
+        rig_wait(&rig, 50);
+        answer(1, 0);
+    }
+    ck_assert(last->ends == 1 && last->status == GRPC_OK);
 }
 
 TEST_LOOP(rejected_command_counts_once_for_its_method, 0, WAYS)
@@ -134,7 +148,7 @@ TEST_LOOP(cancelled_call_gives_up_its_turn, 0, WAYS)
     client_close(polite);
     rig_settle(&rig);
 
-    answer(FIRST_WINDOW, 0);
+    answer(UNKNOWN_MAX, 0);
     ck_assert_uint_eq(fake_open_count(&rig.node), 0);
 }
 
@@ -151,11 +165,11 @@ TEST_LOOP(stopping_node_rejects_the_waiting_commands, 0, WAYS)
 
 TEST_LOOP(rejection_does_not_hide_an_earlier_attempt_with_an_unknown_outcome, 0, 2)
 {
-    answer(FIRST_WINDOW, 0);
+    rig.node.cost_ms = 100;
+    answer(UNKNOWN_MAX, 0);
     const char *path = _i == 0 ? rpc_path(RPC_PROPOSE) : COUNTER "Add";
     const struct client_call *call = start(polite, 0, path, XX, 2 * SECOND_NS, METADATA("idempotency-key", "k"));
-    for (unsigned i = 0; i < 2 * FIRST_WINDOW; i++) send_by(PROPOSE, greedy, i, 0);
-    rig_wait(&rig, 400); /* which shrinks the window */
+    for (unsigned i = 0; i < 2 * UNKNOWN_MAX; i++) send_by(PROPOSE, greedy, i, 0);
     answer(1, LOCKSTEP_EUNKNOWN);
 
     RIG_RUN_UNTIL(&rig, call->ends == 1);
@@ -170,11 +184,11 @@ TEST(batch_that_does_not_wait_is_cut_off_without_a_gap)
         start(greedy, 0, rpc_path(RPC_PROPOSE_STREAM),
               ENCODED((struct pb_propose_stream_request){PB_ITEMS(commands, 3)}), 0, METADATA("lockstep-wait", "no"));
 
-    /* Errors do not count as answers. They leave a window of one, so only the first command gets a turn. */
+    /* An error tells no cost, so it leaves space for only one command. */
     rig_wait(&rig, 200);
-    answer(FIRST_WINDOW, LOCKSTEP_EINVAL);
+    answer(1, LOCKSTEP_EINVAL);
     rig_wait(&rig, 600);
-    answer(1, 0);
+    answer(UNKNOWN_MAX, 0);
 
     ck_assert_uint_eq(fake_open_count(&rig.node), 0);
     ck_assert_int_eq(call->status, GRPC_RESOURCE_EXHAUSTED);
@@ -189,11 +203,12 @@ TEST(batch_that_does_not_wait_is_cut_off_without_a_gap)
 
 TEST_LOOP(other_client_or_method_does_not_wait_behind_a_flood, 0, 2)
 {
+    rig.node.cost_ms = 50;
     for (unsigned i = 1; i < 40; i++) send_by(PROPOSE, greedy, i, 0);
     const struct client_call *call = _i == 0 ? send_by(PROPOSE, polite, 0, 0) : send_by(SERVICE, greedy, 0, 0);
 
     for (unsigned answers = 0; call->ends == 0; answers++) {
-        ck_assert_uint_lt(answers, FIRST_WINDOW + 2);
+        ck_assert_uint_lt(answers, UNKNOWN_MAX + 2);
         rig_wait(&rig, 50);
         answer(1, 0);
     }
@@ -210,7 +225,7 @@ TEST(sessions_workers_and_operators_need_no_turn)
     service->methods[0].needs_operate = true;
     send_by(SERVICE, greedy, 5, 0);
 
-    ck_assert_uint_eq(rig.node.asked_count, FIRST_WINDOW + 6);
+    ck_assert_uint_eq(rig.node.asked_count, UNKNOWN_MAX + 6);
 }
 
 /* --- the problem in the status --- */
