@@ -24,6 +24,7 @@
 enum {
     PACER_SHARE_PERCENT_MIN = 25,
     PACER_YIELD_PERCENT = 90, /* of the other nodes' recent use, a node leaves them this much */
+    PACER_UNKNOWN_MAX = 4,    /* so many commands of unknown cost fill a horizon */
     PACER_SAMPLES_MIN = 8,    /* a cost is the average of at least this many commands, if they fit into a horizon */
     PACER_GROWTH = 4,         /* a window is at most this many times the peak */
     PACER_ROUNDS = 4,         /* how often the groups of a queue should all get a turn within a horizon */
@@ -126,11 +127,11 @@ static const struct pacer_cost *pacer_cost_of(const struct pacer_group *group)
 }
 
 /* How much of the budget a command takes. A single long command must neither keep all others out, nor leave the state
- * machine idle after it, so it takes two to fill the budget. A command of unknown cost counts as a long one. */
+ * machine idle after it, so it takes two to fill the budget. Commands of unknown cost are tried a few at a time. */
 static uint64_t pacer_weight_ns(const struct pacer *pacer, const struct pacer_cost *cost)
 {
-    const uint64_t weight_ns_max = pacer->horizon_ns / 8 * 5;
-    return cost->samples > 0 || cost->is_guessed ? MIN(cost->average_ns, weight_ns_max) : weight_ns_max;
+    if (cost->samples == 0 && !cost->is_guessed) return pacer->horizon_ns / PACER_UNKNOWN_MAX + 1;
+    return MIN(cost->average_ns, pacer->horizon_ns / 8 * 5);
 }
 
 /* Bring the pacer's sums up to date, after any change to a flow. */

@@ -10,7 +10,7 @@
 #define COUNTER "/test.v1.Counter/"
 #define XX      slice_of("xx") /* a valid message of any type: a number in the unknown field 15 */
 
-enum { UNKNOWN_MAX = 2 }; /* so many commands of unknown cost fill the budget */
+enum { UNKNOWN_MAX = 4 }; /* so many commands of unknown cost fill the budget */
 enum { SECOND_NS = 1000 * API_MS };
 enum way { PROPOSE, PROPOSE_WITHOUT_RETRIES, STREAM, SERVICE, SERVICE_STREAM, ENTITY, WAYS };
 
@@ -107,7 +107,7 @@ TEST(end_of_a_burst_is_served_after_half_of_its_time)
 {
     rig.node.cost_ms = 50;
     const struct client_call *last = NULL;
-    for (unsigned i = 0; i < 13; i++) last = send_by(PROPOSE, greedy, i, SECOND_NS);
+    for (unsigned i = 0; i < 11; i++) last = send_by(PROPOSE, greedy, i, SECOND_NS);
 
     while (fake_open_count(&rig.node) > 0) {
         rig_wait(&rig, 50);
