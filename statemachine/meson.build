@@ -41,6 +41,7 @@ lib_statemachine = static_library(
   'statemachine',
   'comparison/comparison.c',
   'comparison/declarations.c',
+  'comparison/feed_plan.c',
   'comparison/findings.c',
   'comparison/index_plan.c',
   'comparison/misreadings.c',

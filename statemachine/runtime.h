@@ -217,6 +217,13 @@ static inline const void *runtime_definition(const struct lockstep_machine *tabl
     return runtime_of(table)->kind == kind ? table->definition : NULL;
 }
 
+/* The tables of a schema from before 0.7 end before this member. A Rust project may link such a copy of the crate with a
+ * newer runtime. */
+static inline bool table_emits_changes(const struct lockstep_schema *schema, const struct lockstep_table_spec *table)
+{
+    return schema->size > offsetof(struct lockstep_schema, reserved) && table->emits_changes;
+}
+
 /* Whether a query can see the time of the newest command, so that ticks have to keep that time recent (M14). */
 static inline bool runtime_queries_see_time(const struct lockstep_machine *table)
 {

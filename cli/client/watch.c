@@ -51,15 +51,40 @@ static bool watching_list_has(struct slice list, char separator, struct slice wa
 
 /* --- lines --- */
 
+/* Returns false unless the event is the change of a table's row. */
+static bool watching_read_change(const struct lockstep_event *event, struct pb_row_change *ret)
+{
+    return event_is_row_change(slice_of_bytes(event->name, event->name_bytes)) &&
+           pb_read(slice_of_bytes(event->data, event->data_bytes), ret) && ret->id.size > 0;
+}
+
+static void watching_print_change(const struct lockstep_event *event, const struct pb_row_change *change)
+{
+    follow_print_bytes(event->name, event->name_bytes);
+    fputs(change->deleted ? "  delete " : "  put ", stdout);
+    follow_print_bytes(change->id.data, change->id.size);
+}
+
+/* A row is in base64 even if its bytes happen to be text, so that a consumer has only one case. */
+static Output__RowChange *watching_output_change(const struct pb_row_change *change)
+{
+    Output__RowChange *output = OUTPUT(RowChange, .id = output_slice(change->id), .deleted = change->deleted);
+    output->row_base64 = output_base64(change->row);
+    return output;
+}
+
 static void watching_show_text(const struct lockstep_event *event, const struct pb_entity *entity)
 {
     struct pb_dead_letter dead_letter;
+    struct pb_row_change change;
     printf("%10" PRIu64 ".%" PRIu32 "  ", event->at.position, event->at.number);
     if (entity != NULL) {
         entity_print(stdout, entity, cli_wall_ns());
     } else if (slice_is(slice_of_bytes(event->name, event->name_bytes), EVENT_DEAD_LETTER) &&
                pb_read(slice_of_bytes(event->data, event->data_bytes), &dead_letter)) {
         dead_letter_print(stdout, &dead_letter);
+    } else if (watching_read_change(event, &change)) {
+        watching_print_change(event, &change);
     } else {
         follow_print_bytes(event->name, event->name_bytes);
         if (event->data_bytes > 0) fputs("  ", stdout);
@@ -72,15 +97,22 @@ static Output__Event *watching_output_event(const struct watching *w, const stru
 {
     const struct slice name = slice_of_bytes(event->name, event->name_bytes),
                        data = slice_of_bytes(event->data, event->data_bytes);
+    Output__Event *output = OUTPUT(Event, .position = event->at.position, .number = event->at.number,
+                                   .cluster_id = event->at.cluster_id, .name = output_slice(name));
+
+    struct pb_row_change change;
+    if (watching_read_change(event, &change)) {
+        output->change = watching_output_change(&change);
+        return output;
+    }
+
     struct buffer text;
     buffer_open(&text, SIZE_MAX / 4);
     const bool is_encoded =
         w->has_entities || (slice_is(name, EVENT_DEAD_LETTER) && pb_read(data, &(struct pb_dead_letter){0}));
     if (is_encoded) notation_write_event(&text, name, data);
 
-    Output__Event *output =
-        OUTPUT(Event, .position = event->at.position, .number = event->at.number, .cluster_id = event->at.cluster_id,
-               .name = output_slice(name), .data = output_slice(is_encoded ? slice_of_buffer(&text) : data));
+    output->data = output_slice(is_encoded ? slice_of_buffer(&text) : data);
     buffer_close(&text);
     return output;
 }
@@ -320,7 +352,8 @@ const struct command command_watch = {
     .words = "[PREFIX]",
     .text = "stream events, or wait for an entity to reach a phase",
     .details = "Prints the state machine's events with names that start with PREFIX, in order and exactly once. "
-               "Events are named by key in kv, and by address for entities. If a member fails, the watch resumes on "
+               "Events are named by key in kv, by address for entities, and .row/TABLE for a table that emits its "
+               "changes. If a member fails, the watch resumes on "
                "another member.\n"
                "  lockstep watch user/\n"
                "  lockstep watch order/42 --until paid,cancelled --timeout 15m\n"

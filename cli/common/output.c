@@ -51,6 +51,13 @@ const char *output_text(const char *text)
     return text != NULL ? output_keep(text, strlen(text), strlen(text) + 1) : NULL;
 }
 
+char *output_base64(struct slice bytes)
+{
+    char *text = output_keep("", 0, (bytes.size + 2) / 3 * 4 + 1);
+    (void)text_write_base64(text, bytes.data, bytes.size);
+    return text;
+}
+
 ProtobufCBinaryData output_bytes(const void *bytes, size_t count)
 {
     return (ProtobufCBinaryData){count, output_keep(bytes, count, count)};

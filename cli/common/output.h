@@ -29,6 +29,7 @@ void *output_new(const ProtobufCMessageDescriptor *type, const void *fields);
 void *output_grow(void *items, size_t count, size_t item_bytes);
 const char *output_text(const char *text); /* a copy that lives until output_print() */
 ProtobufCBinaryData output_bytes(const void *bytes, size_t count);
+char *output_base64(struct slice bytes);
 /* Print any protobuf message as a line, flush it, and free all that OUTPUT() has made. */
 void output_print(const void *message);
 /* The same without the flush, for one of many lines. The caller flushes before it waits, as it does for text. */

@@ -47,6 +47,12 @@ struct target target_of_events(struct slice prefix, bool exact);
 #define EVENT_REPLY       ".reply/" /* and the reply's number: its result has come, or it leaves for another shard */
 #define EVENT_DEAD_LETTER ".dead-letter"
 #define EVENT_RELAY       ".relay" /* a shard has new work for its relay */
+#define EVENT_ROW         ".row/"  /* and the table's name: a row was put or deleted */
+
+static inline bool event_is_row_change(struct slice name)
+{
+    return slice_take(&name, EVENT_ROW);
+}
 
 /* Decode the Error in a rejection. An unreadable reply yields an Error that says so. */
 struct pb_error pb_error_of(int32_t code, struct slice reply);

@@ -8,6 +8,7 @@
 
 #include "base/hash_set.h"
 #include "base/text.h"
+#include "statemachine/comparison/feed_plan.h"
 #include "statemachine/comparison/misreadings.h"
 
 /* A row costs 1, and 1 for each KiB. */
@@ -281,6 +282,8 @@ void comparison_list_suspects(const struct declarations *old, const struct decla
     for (size_t i = 0; i < old->table_count; i++)
         if (declarations_find_table(new, old->tables[i].name) == nullptr)
             findings_add(findings, FINDING_DRAWBACK, "the table %s is gone or renamed", old->tables[i].name);
+
+    feed_plan_report_stops(old, new, FINDING_DRAWBACK, findings);
 
     struct type_pairs pairs = {.old = old, .new = new};
     for (size_t i = 0; i < new->table_count; i++)

@@ -6,6 +6,7 @@
 
 #include "base/text.h"
 #include "statemachine/host_map.h"
+#include "statemachine/runtime.h"
 
 /* prost drops unknown fields, and the functions of the Rust crate differ in which ones they restore. Only the file can
  * tell which function a plugin uses. */
@@ -46,8 +47,10 @@ void declarations_describe(const struct lockstep_managed *definition, bool drops
     ret->usage_bytes = 0;
 
     size_t count = 0;
-    for (; count < LOCKSTEP_TABLES_MAX && schema->tables[count] != nullptr; count++)
+    for (; count < LOCKSTEP_TABLES_MAX && schema->tables[count] != nullptr; count++) {
         declared_table_describe(schema->tables[count], &ret->tables[count]);
+        ret->tables[count].emits_changes = table_emits_changes(schema, schema->tables[count]);
+    }
     ret->table_count = count;
 
     struct lockstep_bytes descriptors = schema->descriptors;

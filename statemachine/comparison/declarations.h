@@ -19,6 +19,7 @@ struct declared_index {
 struct declared_table {
     char name[DECLARED_NAME_BYTES];
     char type[DECLARED_TYPE_BYTES]; /* "" = the rows are plain bytes */
+    uint64_t emits_changes;
     uint64_t index_count;
     struct declared_index indexes[LOCKSTEP_INDEXES_MAX];
 };

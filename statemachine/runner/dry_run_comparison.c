@@ -8,6 +8,7 @@
 #include <stdlib.h>
 
 #include "proto/api/pb.h"
+#include "statemachine/comparison/feed_plan.h"
 #include "statemachine/comparison/index_plan.h"
 #include "statemachine/runner/internal.h"
 
@@ -108,8 +109,13 @@ static void runner_report_comparison(struct runner *runner)
     *runner->channel.findings = (struct findings){0};
     comparison_report(comparing->comparison, work_count, runner->channel.findings);
 
-    /* The sizes of the kit's states mean nothing. */
-    if (runner->setup.is_examined) index_plan_report(&comparing->versions, &outlook, runner->channel.findings);
+    /* The sizes of the kit's states mean nothing, and their feeds have no consumers. */
+    if (runner->setup.is_examined) {
+        const struct compared_versions *versions = &comparing->versions;
+        index_plan_report(versions, &outlook, runner->channel.findings);
+        feed_plan_report_stops(versions->old, versions->new, FINDING_RISK, runner->channel.findings);
+        feed_plan_report_starts(versions->old, versions->new, versions->map, runner->channel.findings);
+    }
     (void)comparing->versions.map->commit(comparing->versions.map);
 }
 

@@ -193,7 +193,17 @@ class Commands(WatchCase):
         cluster_id = f"{self.cluster_id:016x}"
         self.assertEqual(
             self.records("watch", "--from", "4.1", "--cluster-id", cluster_id, "--count", "1"),
-            [{"position": 5, "number": 0, "cluster_id": cluster_id, "name": "ab", "data": "put 0", "entity": None}],
+            [
+                {
+                    "position": 5,
+                    "number": 0,
+                    "cluster_id": cluster_id,
+                    "name": "ab",
+                    "data": "put 0",
+                    "entity": None,
+                    "change": None,
+                }
+            ],
         )
         self.assertIn(
             f"this is cluster {cluster_id}", self.lockstep("watch", "--from", "2", "--cluster-id", "1" * 16, code=5)

@@ -219,8 +219,8 @@ struct lockstep_managed {
                       struct lockstep_bytes why) LOCKSTEP_OPTIONAL;
 
     /* Create the initial state of a new cluster, such as a timer that repeats. The time is that of the bootstrap
-     * (host->bootstrap_ns). No quota applies, and events are dropped. A rejection keeps the state machine from
-     * starting. */
+     * (host->bootstrap_ns). No quota applies. Events are dropped, unless a table emits its changes. A rejection keeps the
+     * state machine from starting. */
     int (*init)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
 
     /* Adapt the map of a version with another `version` text. Runs once, at an upgrade or a rollback, before any other

@@ -14,7 +14,7 @@
  *                              index. Clients retry it. A timer or an answer is delivered again later instead
  *     FAILED_PRECONDITION (9)  a query reads such an index
  *     INVALID_ARGUMENT (3)     a page token is invalid, or an id is empty
- *     LOCKSTEP_BAD_SIZE        an id or an index key is too long
+ *     LOCKSTEP_BAD_SIZE        an id or an index key is too long, or a row is too large for its event
  *     LOCKSTEP_FAULTED         a row cannot be decoded, an index function fails, or the schema lacks the table */
 #ifndef LOCKSTEP_TABLE_H
 #define LOCKSTEP_TABLE_H
@@ -142,6 +142,9 @@ struct lockstep_table_spec {
     /* For a language in which `type` is not a constant: return that name. */
     struct lockstep_bytes (*find_type)(const struct lockstep_table_spec *table) LOCKSTEP_OPTIONAL;
     const void *context LOCKSTEP_OPTIONAL; /* for your own use */
+    /* Since 0.7. Each put and deletion emits the event .row/NAME, whose data is a lockstep.v1.RowChange. Only clients
+     * with the permission `tail` see it. docs/change-feed.md is the guide. */
+    bool emits_changes LOCKSTEP_OPTIONAL;
 };
 
 struct lockstep_schema {
@@ -151,6 +154,8 @@ struct lockstep_schema {
     struct lockstep_bytes descriptors LOCKSTEP_OPTIONAL;
     /* How much of an index is built while commands wait. A row, a key and a KiB of a row each count 1. 0 = 1,000. */
     uint32_t step_cost LOCKSTEP_OPTIONAL;
+    /* Since 0.7. Leave this 0. It raises `size`, by which lockstep knows that the tables have `emits_changes`. */
+    uint64_t reserved LOCKSTEP_OPTIONAL;
 };
 
 /* --- reading and writing rows --- */
@@ -182,6 +187,7 @@ struct lockstep_table_calls {
     bool (*next)(struct lockstep_state *state, struct lockstep_scan *scan);
     uint64_t (*count)(struct lockstep_state *state, struct lockstep_scan *scan);
     struct lockstep_bytes (*token)(struct lockstep_state *state, struct lockstep_scan *scan);
+    bool (*next_in_page)(struct lockstep_state *state, struct lockstep_scan *scan, size_t *page_bytes);
 };
 
 /* Look up a row, and return whether it exists. ret_row may be NULL, and is unchanged if the row does not exist. */
@@ -228,6 +234,17 @@ static inline bool lockstep_scan_open(struct lockstep_state *state, struct locks
 static inline bool lockstep_scan_next(struct lockstep_state *state, struct lockstep_scan *scan)
 {
     return state->calls->tables->next(state, scan);
+}
+
+/* Like lockstep_scan_next(), but also return false before a row that would make the page too large for a reply.
+ * lockstep_scan_token() then continues with that row. The limit is a little under 4 MiB in the query of a service, which
+ * is what gRPC clients accept, and under 2 MiB in any other command or query. Other calls, such as a timer's, have no
+ * reply and no limit. The first row always fits.
+ * page_bytes  the size of the page so far, with its ids; begin with 0 */
+static inline bool lockstep_scan_next_in_page(struct lockstep_state *state, struct lockstep_scan *scan,
+                                              size_t *page_bytes)
+{
+    return state->calls->tables->next_in_page(state, scan, page_bytes);
 }
 
 /* Return the number of rows that the rest of the range has now, also if this scan would skip some as its call's own

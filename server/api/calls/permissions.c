@@ -196,15 +196,23 @@ int admission_check_method(struct call *call)
     return admission_deny_request(call, limited, "");
 }
 
-/* A plain state machine has no dead letters, and may use any name for its own events. */
-static bool admission_machine_has_dead_letters(const struct call *call)
+/* A plain state machine has no dead letters and no tables, and may use any name for its own events. */
+static bool admission_machine_reserves_events(const struct call *call)
 {
     return node_machine_kind_of(call->connection->api->node) != NODE_MACHINE_PLAIN;
 }
 
+/* Whether the name or prefix is that of a table's changes, and the client may not see the data of others (F13). */
+static bool admission_hides_rows(const struct call *call, struct slice name)
+{
+    return event_is_row_change(name) && admission_machine_reserves_events(call) &&
+           (call->unlimited_permissions & PERMISSION_TAIL) == 0;
+}
+
 bool admission_hides_event(const struct call *call, struct slice name)
 {
-    if (!slice_is(name, EVENT_DEAD_LETTER) || !admission_machine_has_dead_letters(call)) return false;
+    if (admission_hides_rows(call, name)) return true;
+    if (!slice_is(name, EVENT_DEAD_LETTER) || !admission_machine_reserves_events(call)) return false;
     return !call->watches_dead_letters || (admission_permissions(call->connection) & PERMISSION_OPERATE) == 0;
 }
 
@@ -214,7 +222,7 @@ static int admission_grant_dead_letters(struct call *call, struct slice prefix, 
     const struct slice name = slice_of(EVENT_DEAD_LETTER);
     const bool is_by_name = slice_equals(prefix, name);
     const bool is_by_prefix = !is_exact && prefix.size < name.size && memcmp(prefix.data, name.data, prefix.size) == 0;
-    if (!(is_by_name || is_by_prefix) || !admission_machine_has_dead_letters(call)) return 0;
+    if (!(is_by_name || is_by_prefix) || !admission_machine_reserves_events(call)) return 0;
 
     /* Other clients get the remaining events. A watch by name is denied, because it would wait in vain. */
     const bool is_operator = (admission_permissions(call->connection) & PERMISSION_OPERATE) != 0;
@@ -235,7 +243,12 @@ int admission_check_watch(struct call *call, const struct history_cursor *cursor
     const struct slice prefix = slice_of_bytes(cursor->prefix.bytes, cursor->prefix.count);
     const bool is_unlimited = (call->unlimited_permissions & PERMISSION_READ) != 0;
     int rc = is_unlimited ? 0 : admission_check_scope(call, PERMISSION_READ, target_of_events(prefix, cursor->exact));
-    return rc != 0 ? rc : admission_grant_dead_letters(call, prefix, cursor->exact);
+    if (rc != 0) return rc;
+
+    /* A watch of rows alone would wait in vain, or have a silent gap if its client loses the permission. */
+    if (admission_hides_rows(call, prefix))
+        return admission_deny_request(call, access_permission_name(PERMISSION_TAIL), "");
+    return admission_grant_dead_letters(call, prefix, cursor->exact);
 }
 
 /* End an open call that has lost its permission (F5). Commands may already be in the log, so no "not-appended"

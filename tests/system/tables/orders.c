@@ -1,12 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* orders.c - a table of text rows "CUSTOMER INVOICE ...", for test_tables.py. All builds have the same version text.
  * -DINDEX=1 indexes the customers, 2 changes that function for large invoices, and 3 makes the invoices unique.
+ * -DFEED=1 emits the changes.
  *
  *   fill FIRST COUNT    adds rows            put ID CUSTOMER INVOICE    writes one
+ *   drop FIRST COUNT    deletes rows
  *   the query CUSTOMER  counts that customer's rows by visiting them */
 #include <stdlib.h>
 
 #include "lockstep/table.h"
+
+#ifndef FEED
+#define FEED 0
+#endif
 
 enum { CUSTOMERS = 1000, LARGE_INVOICE = 1000000000 };
 
@@ -35,7 +41,8 @@ static bool order_keys(struct lockstep_index_keys *keys, const void *row)
 
 static const struct lockstep_index_spec order_index = {
     .name = INDEX == 3 ? "invoice" : "customer", .keys = order_keys, .is_unique = INDEX == 3};
-static const struct lockstep_table_spec orders = {.name = "order", .indexes = {INDEX != 0 ? &order_index : NULL}};
+static const struct lockstep_table_spec orders = {
+    .name = "order", .indexes = {INDEX != 0 ? &order_index : NULL}, .emits_changes = FEED};
 static const struct lockstep_schema schema = {.size = sizeof schema, .tables = {&orders}};
 
 static void order_put(struct lockstep_state *state, unsigned long id, unsigned long customer, unsigned long invoice)
@@ -55,6 +62,8 @@ static int orders_apply(struct lockstep_state *state, struct lockstep_bytes comm
     if (text[0] == 'p') order_put(state, first, second, strtoul(rest, NULL, 10));
     for (unsigned long id = first; text[0] == 'f' && id < first + second; id++)
         order_put(state, id, id * 7919 % CUSTOMERS, id);
+    for (unsigned long id = first; text[0] == 'd' && id < first + second; id++)
+        (void)lockstep_table_delete(state, &orders, lockstep_format(state, "%09lu", id));
     return 0;
 }
 

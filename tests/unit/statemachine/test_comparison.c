@@ -120,6 +120,27 @@ TEST(a_table_without_descriptors_is_named_and_not_read_to_its_end)
     ck_assert_ptr_nonnull(strstr(note.text, "shapes.Shape, as in shape/a, was not compared"));
 }
 
+TEST(the_kit_hears_of_a_feed_that_stops_but_not_of_one_that_continues)
+{
+    old_version.tables[0].emits_changes = true;
+    for (uint64_t continues = 0; continues <= 1; continues++) {
+        new_version.tables[0].emits_changes = continues;
+        findings = (struct findings){0};
+        comparison_list_suspects(&old_version, &new_version, &findings);
+        ck_assert_uint_eq(findings.levels[FINDING_DRAWBACK].count, 1 - continues);
+    }
+}
+
+TEST(a_table_of_release_0_6_is_not_read_beyond_its_end)
+{
+    static const struct lockstep_table_spec table = {.name = "shape", .emits_changes = true};
+    const struct lockstep_schema schema = {.size = offsetof(struct lockstep_schema, reserved), .tables = {&table}};
+    const struct lockstep_managed definition = {.size = sizeof definition, .schema = &schema};
+
+    declarations_describe(&definition, false, &old_version);
+    ck_assert_uint_eq(old_version.tables[0].emits_changes, 0);
+}
+
 TEST(the_findings_that_have_no_place_are_counted)
 {
     struct finding last;

@@ -15,6 +15,7 @@ static const struct lockstep_table_calls table_calls = {
     .next = table_scan_next,
     .count = table_scan_count,
     .token = table_scan_token,
+    .next_in_page = table_scan_next_in_page,
 };
 
 static void entry_list_open(struct entry_list *list)
@@ -55,6 +56,7 @@ void table_engine_open(struct managed *managed)
         engine->calls.put = table_put_pair;
         engine->calls.remove = table_remove_pair;
     }
+    if (schema_has_feed(engine->schema)) engine->calls.emit = feed_emit_authors_event;
     managed->call.interface.calls = &engine->calls;
 
     /* Such a state machine may still have to remove the indexes of another version. */

@@ -205,6 +205,7 @@ bool table_index_is_ready(struct lockstep_state *state, const struct lockstep_ta
                           const struct lockstep_index_spec *spec);
 bool table_scan_open(struct lockstep_state *state, struct lockstep_scan *scan);
 bool table_scan_next(struct lockstep_state *state, struct lockstep_scan *scan);
+bool table_scan_next_in_page(struct lockstep_state *state, struct lockstep_scan *scan, size_t *page_bytes);
 uint64_t table_scan_count(struct lockstep_state *state, struct lockstep_scan *scan);
 struct lockstep_bytes table_scan_token(struct lockstep_state *state, struct lockstep_scan *scan);
 
@@ -222,6 +223,16 @@ static inline bool scan_key_follows(bool is_reverse, struct lockstep_bytes key, 
     const int order = entries_compare(&key, &other);
     return is_reverse ? order < 0 : order > 0;
 }
+
+/* --- feed.c. These functions need an open call. --- */
+
+/* Emit the event for the key of a row, if its table emits changes. row: NULL = the row was deleted. */
+void feed_emit_change(struct managed *managed, const struct lockstep_table_spec *table, struct lockstep_bytes key,
+                      const struct lockstep_bytes *row);
+
+/* lockstep_emit_parts(), for a schema in which some table emits changes. */
+void feed_emit_authors_event(struct lockstep_state *state, struct lockstep_bytes name,
+                             const struct lockstep_bytes *parts, size_t part_count);
 
 /* --- own_writes.c. These functions need an open call, and use its scratch memory. --- */
 

@@ -9,6 +9,7 @@ managed_sources += files(
   'duplicates.c',
   'engine.c',
   'entries.c',
+  'feed.c',
   'forecast.c',
   'message_check.c',
   'message_json.c',

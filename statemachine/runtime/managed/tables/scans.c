@@ -5,6 +5,10 @@
 #include "base/copy.h"
 #include "statemachine/runtime/managed/tables/internal.h"
 
+constexpr size_t GRPC_RESPONSE_BYTES_DEFAULT = 4 << 20; /* what a client accepts unless it is configured */
+constexpr size_t PAGE_MARGIN_BYTES = 64 << 10;          /* for the token, and the reply's other fields */
+constexpr size_t PAGE_ROW_FRAMING_BYTES = 16;           /* protobuf's tags and lengths around a row and its id */
+
 static enum managed_keyspace scan_keyspace(const struct lockstep_scan *scan)
 {
     return scan->index != NULL ? MANAGED_ROWS : MANAGED_PAIRS;
@@ -182,6 +186,10 @@ bool table_scan_open(struct lockstep_state *state, struct lockstep_scan *scan)
 
 /* --- reading --- */
 
+struct found_row {
+    struct lockstep_bytes id, row;
+};
+
 /* Prepare to advance, and return false if the call has failed. A wrapper may copy an open scan for each loop over it.
  * Each further copy is a new scan from its first row on. */
 static bool scan_resume(struct managed *managed, struct lockstep_scan *scan)
@@ -211,40 +219,69 @@ static bool scan_may_be_stale(const struct managed *managed, const struct own_wr
     return index_is_swept(managed, ret_index);
 }
 
-/* Advance to the next key that the scan may find, and set *ret_id to its row's id. */
-static bool scan_advance(struct managed *managed, struct own_writes *writes, struct lockstep_range *position,
-                         struct lockstep_bytes *ret_id)
+/* What the rows of a page may take in the reply of the open call. */
+static size_t page_bytes_max(const struct managed_call *call)
 {
+    const struct lockstep_command *command = call->interface.command;
+    const bool is_from_client = command->kind == LOCKSTEP_CALL || command->kind == LOCKSTEP_FROM_CLIENT;
+    if (command == &call->no_command || !is_from_client) return SIZE_MAX;
+
+    return (call->interface.call != nullptr ? GRPC_RESPONSE_BYTES_DEFAULT : sizeof call->reply) - PAGE_MARGIN_BYTES;
+}
+
+/* Advance to the next key that has a row. */
+static bool scan_advance(struct managed *managed, const struct own_writes *writes, struct lockstep_range *position,
+                         struct found_row *found)
+{
+    struct lockstep_state *state = &managed->call.interface;
+    if (writes->index == nullptr) {
+        if (!lockstep_next(state, position)) return false;
+
+        *found = (struct found_row){bytes_after(position->key, strlen(writes->table->name) + 1), position->value};
+        return true;
+    }
+
     struct index index;
     const bool may_be_stale = scan_may_be_stale(managed, writes, &index);
-
-    while (writes->index != NULL ? managed_call_next(&managed->call, MANAGED_ROWS, position)
-                                 : lockstep_next(&managed->call.interface, position)) {
+    while (managed_call_next(&managed->call, MANAGED_ROWS, position)) {
         if (may_be_stale && entry_is_stale(managed, &index, position)) continue;
 
-        const struct lockstep_bytes id =
-            writes->index != NULL ? entry_id(position) : bytes_after(position->key, strlen(writes->table->name) + 1);
-        if (writes->count > 0 && own_writes_hide(managed, writes, position, id)) continue;
-
-        *ret_id = id;
-        return true;
+        /* Only a changed function that was forced on the cluster leaves an entry without a row outside a sweep. */
+        found->id = entry_id(position);
+        if (table_get(state, writes->table, found->id, &found->row)) return true;
     }
     return false;
 }
 
-bool table_scan_next(struct lockstep_state *state, struct lockstep_scan *scan)
+bool table_scan_next_in_page(struct lockstep_state *state, struct lockstep_scan *scan, size_t *page_bytes)
 {
     struct managed *managed = managed_of_state(state);
     if (!scan_resume(managed, scan)) return false;
 
     struct own_writes *writes = scan_state_of(scan)->writes;
-    while (scan_advance(managed, writes, &scan->position, &scan->id)) {
-        if (scan->index == NULL) scan->row = scan->position.value;
+    struct lockstep_range position = scan->position;
+    for (struct found_row found; scan_advance(managed, writes, &position, &found);) {
+        /* own_writes_hide() counts a visit, so a row that is left for the next page must not get there. */
+        const size_t total_bytes = *page_bytes + found.id.count + found.row.count + PAGE_ROW_FRAMING_BYTES;
+        if (*page_bytes > 0 && total_bytes > page_bytes_max(&managed->call)) return false;
 
-        /* Only a changed function that was forced on the cluster leaves an entry without a row outside a sweep. */
-        if (scan->index == NULL || table_get(state, writes->table, scan->id, &scan->row)) return true;
+        scan->position = position;
+        if (writes->count > 0 && own_writes_hide(managed, writes, &position, found.id)) continue;
+
+        scan->id = found.id;
+        scan->row = found.row;
+        *page_bytes = total_bytes;
+        return true;
     }
+
+    scan->position = position;
     return false;
+}
+
+bool table_scan_next(struct lockstep_state *state, struct lockstep_scan *scan)
+{
+    size_t page_bytes = 0;
+    return table_scan_next_in_page(state, scan, &page_bytes);
 }
 
 uint64_t table_scan_count(struct lockstep_state *state, struct lockstep_scan *scan)

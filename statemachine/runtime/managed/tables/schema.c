@@ -27,6 +27,13 @@ size_t table_index_count(const struct lockstep_table_spec *table)
     return count;
 }
 
+bool schema_has_feed(const struct lockstep_schema *schema)
+{
+    for (size_t i = 0; i < schema_table_count(schema); i++)
+        if (table_emits_changes(schema, schema->tables[i])) return true;
+    return false;
+}
+
 /* --- finding --- */
 
 const struct lockstep_table_spec *schema_find_table(const struct lockstep_schema *schema,

@@ -100,6 +100,9 @@ struct table_engine {
 /* The schema of a definition; an empty one if it has none. */
 const struct lockstep_schema *schema_of(const struct lockstep_managed *definition);
 
+/* Whether any table emits its changes. */
+bool schema_has_feed(const struct lockstep_schema *schema);
+
 /* Returns 0, or LOCKSTEP_EINVAL with the schema's mistake in `why`. */
 int schema_check(const struct lockstep_schema *schema, char *why, size_t why_capacity);
 

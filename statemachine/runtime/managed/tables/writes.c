@@ -273,6 +273,7 @@ void table_put_pair(struct lockstep_state *state, struct lockstep_bytes key, str
         table_admit_row(managed, table, (struct lockstep_range){.key = key, .value = value}, decoded);
 
     managed->tables.map_calls->put(state, key, value);
+    if (table != NULL) feed_emit_change(managed, table, key, &value);
 }
 
 bool table_remove_pair(struct lockstep_state *state, struct lockstep_bytes key)
@@ -281,5 +282,7 @@ bool table_remove_pair(struct lockstep_state *state, struct lockstep_bytes key)
     const struct lockstep_table_spec *table = table_of_key(&managed->tables, key);
     if (table != NULL && table_call_may_write(managed)) table_update_indexes(managed, table, key, NULL);
 
-    return managed->tables.map_calls->remove(state, key);
+    const bool has_existed = managed->tables.map_calls->remove(state, key);
+    if (table != NULL && has_existed) feed_emit_change(managed, table, key, NULL);
+    return has_existed;
 }

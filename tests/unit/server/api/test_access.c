@@ -646,6 +646,36 @@ TEST_LOOP(only_an_operator_receives_dead_letters_as_events, 0, 2) /* F13 */
                             is_operator ? NULL : "operate");
 }
 
+TEST_LOOP(only_a_client_with_tail_receives_the_changes_of_a_table, 0, 2) /* F13 */
+{
+    const bool has_tail = _i == 1;
+    struct client *client = client_open(&rig, 0);
+    ann.permissions = has_tail ? PERMISSION_READ | PERMISSION_TAIL : PERMISSIONS_ALL & ~PERMISSION_TAIL;
+    rig_add_event(&rig, EVENT_ROW "user", slice_of("secret"));
+
+    const struct slice from_start = ENCODED((struct pb_watch_request){.start.position = 1});
+    const struct client_call *all = call_and_answer(client, 0, rpc_path(RPC_WATCH), from_start);
+    ck_assert_uint_gt(all->messages, 0);
+    ck_assert_int_eq(memmem(all->last, all->last_bytes, "secret", strlen("secret")) != NULL, has_tail);
+
+    expect_lack_or_response(call_with_text(client, 1, RPC_WATCH, EVENT_ROW, ""), has_tail ? NULL : "tail");
+    expect_lack_or_response(call_with_text(client, 2, RPC_WATCH, EVENT_ROW "user", WATCH_EXACT),
+                            has_tail ? NULL : "tail");
+}
+
+TEST(a_watch_of_rows_ends_instead_of_skipping_them_when_tail_is_revoked) /* F5 */
+{
+    struct client *client = client_open(&rig, 0);
+    ann.permissions = PERMISSION_READ | PERMISSION_TAIL;
+    const struct client_call *rows = call_with_text(client, 0, RPC_WATCH, EVENT_ROW, "");
+    ck_assert_uint_eq(rows->ends, 0);
+
+    ann.permissions = PERMISSION_READ;
+    table.generation++;
+    rig_wait(&rig, 1500);
+    expect_lack(rows, "tail");
+}
+
 TEST(an_operators_listing_of_jobs_is_recorded_and_a_workers_is_not) /* F7 */
 {
     struct client *client = client_open(&rig, 0);
