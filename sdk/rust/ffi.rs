@@ -244,6 +244,7 @@ pub struct lockstep_table_spec {
     pub indexes: [*const lockstep_index_spec; LOCKSTEP_INDEXES_MAX],
     pub find_type: *const c_void,
     pub context: *const c_void,
+    pub emits_changes: bool,
 }
 
 #[repr(C)]
@@ -252,6 +253,7 @@ pub struct lockstep_schema {
     pub tables: [*const lockstep_table_spec; LOCKSTEP_TABLES_MAX],
     pub descriptors: lockstep_bytes,
     pub step_cost: u32,
+    pub reserved: u64,
 }
 
 #[repr(C)]
@@ -282,4 +284,5 @@ pub struct lockstep_table_calls {
     pub next: unsafe extern "C" fn(*mut lockstep_state, *mut lockstep_scan) -> bool,
     pub count: unsafe extern "C" fn(*mut lockstep_state, *mut lockstep_scan) -> u64,
     pub token: unsafe extern "C" fn(*mut lockstep_state, *mut lockstep_scan) -> lockstep_bytes,
+    pub next_in_page: unsafe extern "C" fn(*mut lockstep_state, *mut lockstep_scan, *mut usize) -> bool,
 }

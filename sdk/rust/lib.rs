@@ -51,7 +51,7 @@ pub mod testing;
 mod unknown_fields;
 mod wire;
 
-pub use key::{Key, KeyPart};
+pub use key::{FromKey, Key, KeyPart};
 pub use message::{command, operator_command, pipelined_command, query, streaming_query, Message, Stream};
 pub use schema::AnyTable;
 pub use service::{status, Method, Service, Step};

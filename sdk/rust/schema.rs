@@ -31,6 +31,7 @@ impl<Row: Message> sealed::Declare for Table<Row> {
             release: Some(release),
             find_type: find_type::<Row> as *const c_void,
             context: (self as *const Self).cast(),
+            emits_changes: self.emits_changes,
             ..self.name.table_spec()
         };
 
@@ -53,6 +54,7 @@ pub(crate) fn declare(tables: &[&'static dyn AnyTable], descriptors: &'static [u
         tables: [ptr::null(); ffi::LOCKSTEP_TABLES_MAX],
         descriptors: lend(descriptors),
         step_cost: 0,
+        reserved: 0,
     };
 
     for (slot, table) in schema.tables.iter_mut().zip(tables) {

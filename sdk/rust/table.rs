@@ -5,6 +5,7 @@
 use crate::ffi::{self, lockstep_index_spec, lockstep_table_spec};
 use crate::{borrow, lend, status, unknown_fields, Key, Message, Refusal, Result, State, View, NO_BYTES};
 use std::any::Any;
+use std::iter;
 use std::marker::PhantomData;
 use std::ptr;
 
@@ -60,12 +61,13 @@ impl<Row> Index<Row> {
 /// const USERS: Table<User> = Table::new("user", "users.v1.User").indexes(&[BY_TEAM]);
 /// ```
 ///
-/// If an operation fails, lockstep rejects the call with its own status, whatever the call returns. An `Err` only lets
+/// If a write or a scan fails, lockstep rejects the call with its own status, whatever the call returns. An `Err` only lets
 /// you return early. Reading a stored value that is not a valid `Row` panics.
 pub struct Table<Row: 'static> {
     pub(crate) name: Name,
     pub(crate) row_type: &'static str,
     pub(crate) indexes: &'static [Index<Row>],
+    pub(crate) emits_changes: bool,
 }
 
 impl<Row: Message> Table<Row> {
@@ -76,6 +78,7 @@ impl<Row: Message> Table<Row> {
             name: Name::new(name),
             row_type,
             indexes: &[],
+            emits_changes: false,
         }
     }
 
@@ -88,11 +91,24 @@ impl<Row: Message> Table<Row> {
         Self { indexes, ..self }
     }
 
+    /// Emit each put and deletion as the event `.row/NAME`, which only clients with the permission `tail` see.
+    pub const fn emit_changes(mut self) -> Self {
+        self.emits_changes = true;
+        self
+    }
+
     /// Look up a row.
     #[track_caller]
     pub fn get(&self, view: &View, id: impl AsRef<[u8]>) -> Option<Row> {
         let stored = self.stored(view, id.as_ref())?;
         Some(self.name.load(id.as_ref(), stored))
+    }
+
+    /// Look up a row, and fail with `NOT_FOUND` if it does not exist.
+    #[track_caller]
+    pub fn require(&self, view: &View, id: impl AsRef<[u8]>) -> Result<Row> {
+        let why = || format!("the table {} has no row with this id", self.name.text());
+        self.get(view, id).ok_or_else(|| Refusal::new(status::NOT_FOUND, why()))
     }
 
     fn stored<'call>(&self, view: &'call View, id: &[u8]) -> Option<&'call [u8]> {
@@ -118,6 +134,15 @@ impl<Row: Message> Table<Row> {
         let id = id.as_ref();
         let bytes = state.encode_update(row, self.stored(state, id), || self.name.describe_row(id))?;
         self.write(state, id, row, &bytes)
+    }
+
+    /// [`require`](Self::require) a row, change it, [`update`](Self::update) it, and return the result.
+    #[track_caller]
+    pub fn modify(&self, state: &State, id: impl AsRef<[u8]>, change: impl FnOnce(&mut Row)) -> Result<Row> {
+        let mut row = self.require(state, &id)?;
+        change(&mut row);
+        self.update(state, id, &row)?;
+        Ok(row)
     }
 
     /// Store a row, keep nothing of the old one, and maintain the indexes. Use this for a row that you have built anew,
@@ -180,14 +205,13 @@ impl<Row: Message> Table<Row> {
     pub fn find(&self, view: &View, index: &Index<Row>, key: Key) -> Result<Option<Row>> {
         // As a prefix, the empty key would match every row. The lowest key with a part comes directly after it.
         let all = self.scan_index(view, index);
-        let mut scan = if key.0.is_empty() {
+        let scan = if key.0.is_empty() {
             all.before(crate::key!(i64::MIN))
         } else {
             all.prefix(key)
         };
 
-        scan.open(&[])?;
-        Ok(scan.next().map(|(_, row)| row))
+        Ok(scan.first()?.map(|(_, row)| row))
     }
 
     /// All rows, in the order of their ids.
@@ -268,9 +292,27 @@ impl<'call, Row: Message, Order> Scan<'call, Row, Order> {
         self.restart()
     }
 
+    /// The first id and row of the range, or after [`rev`](Self::rev) the last. Unlike `next()`, this fails while the
+    /// index is being built.
+    #[track_caller]
+    pub fn first(self) -> Result<Option<(&'call [u8], Row)>> {
+        let mut scan = self.restart();
+        scan.open(&[])?;
+        Ok(scan.next())
+    }
+
     /// Up to `size` rows. The token is empty, or comes from the previous page with the same index, prefix and
     /// direction. Any other token, or a size of 0, is rejected with `INVALID_ARGUMENT`.
+    ///
+    /// A page ends early if it would be too large for a reply, so only an empty token marks the end.
     pub fn page(self, token: &str, size: usize) -> Result<RowPage<Row>> {
+        let RowPage { rows, next_page_token } = self.page_with_ids(token, size)?;
+        let rows = rows.into_iter().map(|(_, row)| row).collect();
+        Ok(RowPage { rows, next_page_token })
+    }
+
+    /// Like [`page`](Self::page), with the id before each row.
+    pub fn page_with_ids(self, token: &str, size: usize) -> Result<RowPage<(&'call [u8], Row)>> {
         let mut scan = self.restart();
         scan.open(token.as_bytes())?;
         if size == 0 {
@@ -280,7 +322,10 @@ impl<'call, Row: Message, Order> Scan<'call, Row, Order> {
             ));
         }
 
-        let rows = scan.by_ref().take(size).map(|(_, row)| row).collect();
+        let mut page_bytes = 0;
+        let rows = iter::from_fn(|| scan.next_in_page(&mut page_bytes))
+            .take(size)
+            .collect();
         let token = scan.run(|calls, state, scan| unsafe { borrow((calls.token)(state, scan)) });
         let next_page_token = String::from_utf8_lossy(token).into_owned();
         Ok(RowPage { rows, next_page_token })
@@ -310,6 +355,15 @@ impl<'call, Row: Message, Order> Scan<'call, Row, Order> {
             scan.page_token = lend(token);
             unsafe { (calls.open)(state, scan) }
         }))
+    }
+
+    /// With 0 bytes so far, any row fits.
+    #[track_caller]
+    fn next_in_page(&mut self, page_bytes: &mut usize) -> Option<(&'call [u8], Row)> {
+        let (id, row) = self.run(|calls, state, scan| unsafe {
+            (calls.next_in_page)(state, scan, page_bytes).then(|| (borrow(scan.id), borrow(scan.row)))
+        })?;
+        Some((id, self.table.load(id, row)))
     }
 
     /// Call the runtime. The C struct points into `self`, which may move, so only its position is kept.
@@ -343,10 +397,7 @@ impl<'call, Row: Message, Order> Iterator for Scan<'call, Row, Order> {
 
     #[track_caller]
     fn next(&mut self) -> Option<Self::Item> {
-        let (id, row) = self.run(|calls, state, scan| unsafe {
-            (calls.next)(state, scan).then(|| (borrow(scan.id), borrow(scan.row)))
-        })?;
-        Some((id, self.table.load(id, row)))
+        self.next_in_page(&mut 0)
     }
 
     fn count(mut self) -> usize {
@@ -389,6 +440,7 @@ impl Name {
             indexes: [ptr::null(); ffi::LOCKSTEP_INDEXES_MAX],
             find_type: ptr::null(),
             context: ptr::null(),
+            emits_changes: false,
         }
     }
 
@@ -415,7 +467,10 @@ impl Name {
     }
 
     fn describe_row(&self, id: &[u8]) -> String {
-        let table = String::from_utf8_lossy(&self.0);
-        format!("the row {}/{}", table.trim_end_matches('\0'), id.escape_ascii())
+        format!("the row {}/{}", self.text(), id.escape_ascii())
+    }
+
+    fn text(&self) -> &str {
+        std::str::from_utf8(&self.0).unwrap_or_default().trim_end_matches('\0')
     }
 }

@@ -21,6 +21,17 @@ index of addresses is unique, and leaves out the rows whose EMAIL is "-".
   read                         read the row "x"
   renew COUNT                  set timers for the same time. Each adds a row under a new id, whose rank is the row count
   page [TOKEN]                 reply "ID," for two rows by rank, and the next token
+
+All but C also have the table `line`, whose ids are Key(TEXT, NUMBER), and which emits its changes:
+
+  require ID                   reply the rank of an item that must exist
+  raise ID                     add 10 to the rank of such an item in place, and reply the new rank
+  first ORDER [reverse]        reply the first id by id or rank, or "none"
+  line TEXT NUMBER [KIB]       write a line of that size. In TEXT, the digits 0 and 1 stand for those bytes
+  lines TEXT [TOKEN]           reply the count of the lines of TEXT, "TEXT/NUMBER," for a page of 10, and the next token
+  decode SHAPE TEXT NUMBER     decode Key(TEXT, NUMBER), and reply the number. SHAPE is one of these:
+                                 byte (text and 8 unsigned bits), rest (text and a key), short (only text),
+                                 long (text and two numbers), swapped (a number and text)
 """
 
 import dataclasses
@@ -30,11 +41,13 @@ import re
 from harness import process, settings
 
 ALL = ("c", "c++", "rust", "go")
-WITH_FIND = ("c++", "rust", "go")
+WRAPPERS = ("c++", "rust", "go")
 WITH_PROTOBUF = ("c++", "go")  # the others have a decoder of their own, and store messages only in tables
 
 FAULT = "1002: .*"
 DUPLICATE = "6: another row has the same key in the unique index item.email"
+MISSING = "5: the table item has no row with this id"
+MISMATCH = FAULT + "the parts of a key do not match.*"
 FILL = [("put a 1 ada x y", "ok"), ("put b 2 - y", "ok"), ("put c 3 -", "ok")]
 
 
@@ -109,7 +122,42 @@ CASES = [
     ),
     # A lookup finds only what matches.
     Case("a part of a string finds nothing", [*FILL, ("find ada", "a"), ("find ad", "none"), ("find adam", "none")]),
-    Case("the empty key finds nothing", [*FILL, ("find -", "none")], WITH_FIND),
+    Case("the empty key finds nothing", [*FILL, ("find -", "none")], WRAPPERS),
+    Case(
+        "a row that is required or updated must exist",
+        [*FILL, ("require b", "2"), ("require d", MISSING), ("raise d", MISSING), ("list id", "a:1,b:2,c:3,")],
+        WRAPPERS,
+    ),
+    Case("an update moves its row", [*FILL, ("raise a", "11"), ("list rank", "b:2,c:3,a:11,")], WRAPPERS),
+    Case(
+        "the first row of a range comes with its id",
+        [("first id", "none"), *FILL, ("raise a", "11"), ("first id", "a"), ("first rank", "b")]
+        + [("first id reverse", "c"), ("first rank reverse", "a")],
+        WRAPPERS,
+    ),
+    # A composite id is a tuple.
+    Case(
+        "a key selects the ids with its parts, which are decoded again",
+        [(f"line {parts}", "ok") for parts in ("a01b 10", "a01b -9223372036854775808", "a01b 9", "a 1", "a01bc 1")]
+        + [("lines a01b", "3,a01b/-9223372036854775808,a01b/9,a01b/10,"), ("lines a0", "0,")],
+        WRAPPERS,
+    ),
+    Case(
+        "a key is decoded only into types that match",
+        [("decode byte a 255", "255"), ("decode rest a -7", "-7")]
+        + [
+            (f"decode {words}", MISMATCH)
+            for words in ("byte a 256", "byte a -1", "short a 1", "long a 1", "swapped a 1")
+        ]
+        + [("decode swapped 12345678 1", MISMATCH)],
+        WRAPPERS,
+    ),
+    Case(
+        "a page ends before it is too large for a reply",
+        [(f"line a {number} 900", "ok") for number in (1, 2, 3)]
+        + [("lines a", "3,a/1,a/2,(?P<token>[0-9a-f]+)"), ("lines a {token}", "3,a/3,")],
+        WRAPPERS,
+    ),
     # Nothing leaks, and nothing is overwritten.
     Case(
         "the timers of one tick get different, ordered ids",
@@ -129,13 +177,18 @@ CASES = [
 ]
 
 
-def replies(plugin, lines):
-    """Run the lines in the kit, and return the outcome of each command."""
+def commands_of(plugin, lines):
+    """Run the lines in the kit, and return its record of each command."""
     script = "".join(f"{line}\n" for line in lines).encode()
     _, out, errors = process.run([settings.PROGRAM, "machine", "run", plugin, "-o", "json"], stdin=script)
 
     calls = [call for call in map(json.loads, out.splitlines()) if call["kind"] == "command"]
     assert len(calls) == sum(not line.startswith("+") for line in lines), out + errors
+    return calls
+
+
+def replies(plugin, lines):
+    calls = commands_of(plugin, lines)
     return [(f"{call['code']}: " if call.get("code") else "") + call.get("reply", "") for call in calls]
 
 
@@ -159,3 +212,8 @@ def check(test, plugin, language):
         if language in case.languages:
             with test.subTest(case.name):
                 check_script(test, plugin, case.script)
+
+    if language in WRAPPERS:
+        with test.subTest("only the table that is declared so emits its changes"):
+            calls = commands_of(plugin, ["put a 1 -", "line a 1"])
+            test.assertEqual([[event["name"] for event in call["events"]] for call in calls], [[], [".row/line"]])

@@ -133,6 +133,8 @@ class Wrapper(LanguageCase):
                 ("bounds", "-1,9,"),
                 ("tags", "10,10,-1,"),
                 ("lines", "-1,9,10,"),
+                ("first-line", "-1"),
+                ("kind", "URGENT"),
                 ("first-page", "2"),
                 ("count", "2"),
                 ("duplicate", "refused (code 6): another row has the same key in the unique index note.number"),

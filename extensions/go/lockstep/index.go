@@ -75,10 +75,13 @@ func (i *Index[Row]) Find(reader Reader, key Key) (Row, bool) {
 		key = NoKey
 	}
 
-	for _, row := range i.Scan(reader, KeyRange{Prefix: key}) {
-		return row, true
-	}
-	return i.table.newMessage().(Row), false
+	_, row, exists := i.First(reader, KeyRange{Prefix: key})
+	return row, exists
+}
+
+// First is like [Table.First], in the order of the index.
+func (i *Index[Row]) First(reader Reader, keys KeyRange) (id string, row Row, exists bool) {
+	return firstRow[Row](i.selection(reader, keys))
 }
 
 // Scan iterates over the ids and rows of a range of keys. The loop may write. It finds no row that the call has created
@@ -95,6 +98,12 @@ func (i *Index[Row]) Count(reader Reader, keys KeyRange) int {
 // Page is like [Table.Page], in the order of the index. A token is valid for the same index, prefix and direction, also
 // after writes and upgrades.
 func (i *Index[Row]) Page(reader Reader, keys KeyRange, token string, size int) (rows []Row, nextToken string) {
+	_, rows, nextToken = i.PageWithIDs(reader, keys, token, size)
+	return rows, nextToken
+}
+
+// PageWithIDs is like [Index.Page], and also returns the id of each row.
+func (i *Index[Row]) PageWithIDs(reader Reader, keys KeyRange, token string, size int) (ids []string, rows []Row, nextToken string) {
 	return readPage[Row](i.selection(reader, keys), token, size)
 }
 

@@ -143,6 +143,7 @@ func defineSchema(files *descriptorpb.FileDescriptorSet) (*C.struct_lockstep_sch
 
 		table.number = C.size_t(number)
 		defined := C.go_table_new(C.CString(table.name), C.CString(string(rowType.FullName())), table.number)
+		defined.spec.emits_changes = C.bool(table.emitsChanges)
 		table.spec = &copyToC(defined).spec
 		schema.tables[number] = table.spec
 

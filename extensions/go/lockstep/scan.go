@@ -28,6 +28,12 @@ static struct lockstep_scan *go_scan_open(const struct lockstep_table_spec *tabl
 	scan->prefix = scan->from = scan->to = scan->page_token = (struct lockstep_bytes){0};
 	return is_open ? scan : NULL;
 }
+
+// Return the new size of the page, or 0 if it has ended. A pointer to the size would move it to Go's heap.
+static size_t go_scan_next(struct lockstep_scan *scan, size_t page_bytes)
+{
+	return lockstep_scan_next_in_page(go_current.state, scan, &page_bytes) ? page_bytes : 0;
+}
 */
 import "C"
 
@@ -64,8 +70,15 @@ func (s selection) open(token string) *C.struct_lockstep_scan {
 
 // next returns a nil row at the end.
 func (s selection) next(scan *C.struct_lockstep_scan) (id string, row proto.Message) {
+	var emptyPage C.size_t
+	return s.nextInPage(scan, &emptyPage)
+}
+
+// nextInPage also returns a nil row if the page is full.
+func (s selection) nextInPage(scan *C.struct_lockstep_scan, pageBytes *C.size_t) (id string, row proto.Message) {
 	s.reader.mustBeOpen()
-	if !C.lockstep_scan_next(C.go_current.state, scan) {
+	*pageBytes = C.go_scan_next(scan, *pageBytes)
+	if *pageBytes == 0 {
 		return "", nil
 	}
 
@@ -89,18 +102,28 @@ func scanRows[Row proto.Message](s selection) iter.Seq2[string, Row] {
 	}
 }
 
-func readPage[Row proto.Message](s selection, token string, size int) (rows []Row, nextToken string) {
+func firstRow[Row proto.Message](s selection) (string, Row, bool) {
+	id, row := s.next(s.open(""))
+	if row == nil {
+		return "", s.table.newMessage().(Row), false
+	}
+	return id, row.(Row), true
+}
+
+func readPage[Row proto.Message](s selection, token string, size int) (ids []string, rows []Row, nextToken string) {
 	if size < 1 {
 		panic(abort{status.Error(codes.InvalidArgument, "the page size must be at least 1")})
 	}
 
 	scan := s.open(token)
+	var pageBytes C.size_t
 	for len(rows) < size {
-		_, row := s.next(scan)
+		id, row := s.nextInPage(scan, &pageBytes)
 		if row == nil {
 			break
 		}
+		ids = append(ids, id)
 		rows = append(rows, row.(Row))
 	}
-	return rows, string(borrow(C.lockstep_scan_token(C.go_current.state, scan)))
+	return ids, rows, string(borrow(C.lockstep_scan_token(C.go_current.state, scan)))
 }

@@ -37,6 +37,8 @@ import (
 	"fmt"
 	"iter"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -56,9 +58,10 @@ type AnyTable interface {
 
 // table is the part of a Table that does not depend on the type of its rows.
 type table struct {
-	name       string
-	newMessage func() proto.Message
-	indexes    []*index
+	name         string
+	newMessage   func() proto.Message
+	indexes      []*index
+	emitsChanges bool
 
 	// Set when the plugin is loaded.
 	spec   *C.struct_lockstep_table_spec
@@ -79,6 +82,13 @@ func NewTable[Row proto.Message](name string, indexes ...*Index[Row]) *Table[Row
 	for _, index := range indexes {
 		t.indexes = append(t.indexes, &index.index)
 	}
+	return t
+}
+
+// EmitChanges lets the table emit each put and deletion as the event .row/NAME, which only clients with the permission
+// "tail" see. It returns the table. Call it where you declare the table.
+func (t *Table[Row]) EmitChanges() *Table[Row] {
+	t.emitsChanges = true
 	return t
 }
 
@@ -109,6 +119,16 @@ func (t *Table[Row]) Get(reader Reader, id string) (Row, bool) {
 	return row, bool(found.exists)
 }
 
+// Require returns the row with this id. If there is none, Require does not return, and the call is rejected with
+// NOT_FOUND.
+func (t *Table[Row]) Require(reader Reader, id string) Row {
+	row, exists := t.Get(reader, id)
+	if !exists {
+		panic(abort{status.Errorf(codes.NotFound, "the table %s has no row with this id", t.name)})
+	}
+	return row
+}
+
 // Has reports whether a row exists.
 func (t *Table[Row]) Has(reader Reader, id string) bool {
 	t.mustBeUsable(reader)
@@ -127,6 +147,16 @@ func (t *Table[Row]) Put(tx *Tx, id string, row Row) {
 	abortUnless(bool(C.go_row_put(t.number, pair[:len(id)], pair[len(id):])))
 }
 
+// Update reads a row as [Table.Require] does, changes it, stores it, and returns the result.
+//
+//	orders.Update(tx, id, func(order *pb.Order) { order.Status = pb.Order_PAID })
+func (t *Table[Row]) Update(tx *Tx, id string, change func(Row)) Row {
+	row := t.Require(tx, id)
+	change(row)
+	t.Put(tx, id, row)
+	return row
+}
+
 // Delete deletes a row with its index entries, and reports whether it existed.
 func (t *Table[Row]) Delete(tx *Tx, id string) bool {
 	t.mustBeUsable(tx)
@@ -141,15 +171,28 @@ func (t *Table[Row]) Scan(reader Reader, ids Range) iter.Seq2[string, Row] {
 	return scanRows[Row](t.selection(reader, ids))
 }
 
+// First returns the first id and row of a range, or with Reverse the last. If the range has none, the row is a new
+// empty message.
+func (t *Table[Row]) First(reader Reader, ids Range) (id string, row Row, exists bool) {
+	return firstRow[Row](t.selection(reader, ids))
+}
+
 // Count returns the number of rows in a range of ids, without visiting them.
 func (t *Table[Row]) Count(reader Reader, ids Range) int {
 	return t.selection(reader, ids).count()
 }
 
 // Page returns up to size rows in the order of their ids. The token is empty, or comes from the previous page.
-// nextToken is empty on the last page. An invalid token or size rejects the call with INVALID_ARGUMENT.
+// A page ends early if it would be too large for a reply, so only an empty nextToken marks the last page. An invalid
+// token or size rejects the call with INVALID_ARGUMENT.
 func (t *Table[Row]) Page(reader Reader, ids Range, token string, size int) (rows []Row, nextToken string) {
-	return readPage[Row](t.selection(reader, ids), token, size)
+	_, rows, nextToken = t.PageWithIDs(reader, ids, token, size)
+	return rows, nextToken
+}
+
+// PageWithIDs is like [Table.Page], and also returns the id of each row.
+func (t *Table[Row]) PageWithIDs(reader Reader, within Range, token string, size int) (ids []string, rows []Row, nextToken string) {
+	return readPage[Row](t.selection(reader, within), token, size)
 }
 
 func (t *table) selection(reader Reader, ids Range) selection {

@@ -10,11 +10,12 @@
  *
  *     LOCKSTEP_MANAGED("shop", "1", .service = &kService, .schema = &kSchema);
  *
- * If an operation fails, it throws, and the call is rejected as table.h describes, even if you catch the exception. */
+ * If a write or a scan fails, it throws, and the call is rejected as table.h describes, even if you catch the exception. */
 #ifndef LOCKSTEP_TABLE_HPP
 #define LOCKSTEP_TABLE_HPP
 
 #include <memory>
+#include <tuple>
 #include <vector>
 
 #include "lockstep/state.hpp"
@@ -45,7 +46,76 @@ public:
     operator std::string_view() const { return encoded_; }
     bool operator==(const Key &) const = default;
 
+    /* Return the parts of a key or a composite id, each as a std::string, an integer or an enum. A last part of the type
+     * Key takes the rest. If the parts do not match these types, this throws an Error with LOCKSTEP_FAULTED.
+     *     const auto [order, number] = Key::decode<std::string, int>(id); */
+    template <class... Parts>
+    static std::tuple<Parts...> decode(std::string_view encoded)
+    {
+        std::tuple<Parts...> parts{take<Parts>(encoded)...};
+        expect_match(encoded.empty());
+        return parts;
+    }
+
 private:
+    static void expect_match(bool matches)
+    {
+        if (!matches)
+            throw Error(LOCKSTEP_FAULTED, "the parts of a key do not match the types that it is decoded into");
+    }
+
+    template <class Part>
+    static Part take(std::string_view &rest)
+    {
+        if constexpr (std::is_same_v<Part, Key>) {
+            Key tail;
+            tail.encoded_ = std::exchange(rest, {});
+            return tail;
+        } else if constexpr (std::is_enum_v<Part>) {
+            return static_cast<Part>(take_number<std::underlying_type_t<Part>>(rest));
+        } else if constexpr (std::integral<Part>) {
+            return take_number<Part>(rest);
+        } else {
+            static_assert(std::is_same_v<Part, std::string>, "a part is a std::string, an integer, an enum or a Key");
+            return take_text(rest);
+        }
+    }
+
+    /* The reverse of lockstep_key_encode_text(). */
+    static std::string take_text(std::string_view &rest)
+    {
+        const size_t end = rest.find('\0');
+        expect_match(rest.starts_with('s') && end != std::string_view::npos);
+
+        std::string text;
+        for (size_t i = 1; i < end; i++) {
+            const bool is_escaped = rest[i] == 1;
+            if (is_escaped) i++;
+            expect_match(!is_escaped || rest[i] == 1 || rest[i] == 2);
+            text += is_escaped ? static_cast<char>(rest[i] - 1) : rest[i];
+        }
+
+        rest.remove_prefix(end + 1);
+        return text;
+    }
+
+    template <std::integral Number>
+    static Number take_number(std::string_view &rest)
+    {
+        const std::string_view part = rest.substr(0, LOCKSTEP_KEY_NUMBER_BYTES);
+        expect_match(part.size() == LOCKSTEP_KEY_NUMBER_BYTES);
+
+        uint64_t bits = 0;
+        for (const char byte : part.substr(1)) bits = bits << 8 | static_cast<uint8_t>(byte);
+
+        /* A string, or a number that does not fit the type, has another encoding than the result. */
+        const auto number = static_cast<Number>(bits);
+        expect_match(Key(number).encoded_ == part);
+
+        rest.remove_prefix(part.size());
+        return number;
+    }
+
     template <KeyPart Part>
     void append(const Part &part)
     {
@@ -217,23 +287,40 @@ private:
 };
 
 /* The result of Table::page(). */
-template <Message Row>
+template <class Item>
 struct Page {
-    std::vector<Row> rows;
+    std::vector<Item> rows;
     std::string next_page_token; /* empty on the last page */
 };
 
+/* With page<kWithIds>(), each of the rows is a pair of `id` and `row`, as in a scan. */
+enum PageItems { kRowsOnly, kWithIds };
+
 /* --- tables --- */
+
+/* An argument of a Table that emits each put and deletion as an event; see emits_changes in table.h. */
+enum Feed { kEmitChanges };
 
 /* A table of messages, which are stored under the keys NAME/ID. */
 template <Message Row>
 class Table : public lockstep_table_spec
 {
 public:
-    template <std::same_as<Index<Row>>... Indexes>
-    constexpr explicit Table(const char *its_name, const Indexes &...its_indexes)
-        : lockstep_table_spec{its_name, nullptr, decode_row, release_row, {&its_indexes...}, find_row_type}
+    using Pair = typename Rows<Row>::Pair;
+
+    template <PageItems items>
+    using PageOf = Page<std::conditional_t<items == kWithIds, Pair, Row>>;
+
+    /* The name is followed by the indexes, and perhaps by kEmitChanges. */
+    template <class... Parts>
+    requires((std::same_as<Parts, Index<Row>> ||
+              std::same_as<Parts, Feed>)&&...) constexpr explicit Table(const char *its_name, const Parts &...parts)
+        : lockstep_table_spec{its_name, nullptr, decode_row, release_row, {}, find_row_type}
     {
+        static_assert((0 + ... + std::same_as<Parts, Index<Row>>) <= LOCKSTEP_INDEXES_MAX, "too many indexes");
+
+        [[maybe_unused]] size_t index_count = 0;
+        (declare(parts, index_count), ...);
     }
 
     /* A table refers to its indexes, so declare each as a constant of its own. */
@@ -248,6 +335,14 @@ public:
         return detail::load<Row>(row, "the row ", id);
     }
 
+    /* Look up a row, and reject the call with NOT_FOUND if it does not exist. */
+    Row require(State state, std::string_view id) const
+    {
+        std::optional<Row> row = get(state, id);
+        if (!row) throw Error(LOCKSTEP_GRPC_NOT_FOUND, std::string("the table ") + name + " has no row with this id");
+        return std::move(*row);
+    }
+
     bool contains(State state, std::string_view id) const
     {
         return lockstep_table_get(state, this, bytes(id), nullptr);
@@ -258,6 +353,21 @@ public:
     void put(State state, std::string_view id, const Row &row) const
     {
         detail::require(lockstep_table_put(state, this, bytes(id), bytes(serialize_row(state, row)), &row));
+    }
+
+    /* Read a row as require() does, change it, store it, and return the result:
+     *     kOrders.update(state, id, [](Order &order) { order.set_status(Order::PAID); }); */
+    template <std::invocable<Row &> Change>
+    Row update(State state, std::string_view id, Change change) const
+    {
+        static_assert(!std::invocable<Change, Row>, "the function must take a reference to the row, and no copy");
+        static_assert(std::is_void_v<std::invoke_result_t<Change, Row &>>,
+                      "the function must return nothing; to reject the call, throw lockstep::Error");
+
+        Row row = require(state, id);
+        change(row);
+        put(state, id, row);
+        return row;
     }
 
     /* Delete a row, and return whether it existed. */
@@ -272,9 +382,9 @@ public:
     {
         if (key == Key()) return std::nullopt;
 
-        const auto first = scan(state, index, key).begin();
-        if (first == std::default_sentinel) return std::nullopt;
-        return (*first).row;
+        std::optional<Pair> found = first(state, index, key);
+        if (!found) return std::nullopt;
+        return std::move(found->row);
     }
 
     /* Visit rows in the order of their ids, or of an index:
@@ -286,11 +396,37 @@ public:
         return {state, open(state, &index, keys)};
     }
 
-    /* A Key alone is a prefix. The parameter is a template, so that {} means the whole KeyRange. */
+    /* A Key alone is a prefix. The parameter is a template, so that {} means the whole range. */
     template <std::same_as<Key> K>
     Rows<Row> scan(State state, const Index<Row> &index, const K &prefix) const
     {
         return scan(state, index, KeyRange{prefix});
+    }
+
+    template <std::same_as<Key> K>
+    Rows<Row> scan(State state, const K &prefix) const
+    {
+        return scan(state, IdRange{prefix});
+    }
+
+    /* Return the first id and row of a scan. With .reverse, that is the last one of the range. */
+    std::optional<Pair> first(State state, const IdRange &ids = {}) const { return first_of(scan(state, ids)); }
+
+    std::optional<Pair> first(State state, const Index<Row> &index, const KeyRange &keys = {}) const
+    {
+        return first_of(scan(state, index, keys));
+    }
+
+    template <std::same_as<Key> K>
+    std::optional<Pair> first(State state, const Index<Row> &index, const K &prefix) const
+    {
+        return first_of(scan(state, index, prefix));
+    }
+
+    template <std::same_as<Key> K>
+    std::optional<Pair> first(State state, const K &prefix) const
+    {
+        return first_of(scan(state, prefix));
     }
 
     /* Count the rows of a scan without visiting them. */
@@ -307,25 +443,43 @@ public:
         return count(state, index, KeyRange{prefix});
     }
 
-    /* Return up to `size` rows of a scan. The token is empty, or comes from the previous page. */
-    Page<Row> page(State state, const IdRange &ids, std::string_view token, size_t size) const
-    {
-        return read_page(state, open(state, nullptr, ids, token), size);
-    }
-
-    Page<Row> page(State state, const Index<Row> &index, const KeyRange &keys, std::string_view token,
-                   size_t size) const
-    {
-        return read_page(state, open(state, &index, keys, token), size);
-    }
-
     template <std::same_as<Key> K>
-    Page<Row> page(State state, const Index<Row> &index, const K &prefix, std::string_view token, size_t size) const
+    uint64_t count(State state, const K &prefix) const
     {
-        return page(state, index, KeyRange{prefix}, token, size);
+        return count(state, IdRange{prefix});
+    }
+
+    /* Return up to `size` rows of a scan. The token is empty, or comes from the previous page. A page ends early if it
+     * would be too large for a reply, so only an empty token marks the end; see lockstep_scan_next_in_page(). */
+    template <PageItems items = kRowsOnly>
+    PageOf<items> page(State state, const IdRange &ids, std::string_view token, size_t size) const
+    {
+        return read_page<items>(state, open(state, nullptr, ids, token), size);
+    }
+
+    template <PageItems items = kRowsOnly>
+    PageOf<items> page(State state, const Index<Row> &index, const KeyRange &keys, std::string_view token,
+                       size_t size) const
+    {
+        return read_page<items>(state, open(state, &index, keys, token), size);
+    }
+
+    template <PageItems items = kRowsOnly, std::same_as<Key> K>
+    PageOf<items> page(State state, const Index<Row> &index, const K &prefix, std::string_view token, size_t size) const
+    {
+        return page<items>(state, index, KeyRange{prefix}, token, size);
+    }
+
+    template <PageItems items = kRowsOnly, std::same_as<Key> K>
+    PageOf<items> page(State state, const K &prefix, std::string_view token, size_t size) const
+    {
+        return page<items>(state, IdRange{prefix}, token, size);
     }
 
 private:
+    constexpr void declare(const Index<Row> &index, size_t &index_count) { indexes[index_count++] = &index; }
+    constexpr void declare(Feed, size_t &) { emits_changes = true; }
+
     template <class K>
     lockstep_scan open(State state, const Index<Row> *index, const Range<K> &range, std::string_view token = {}) const
     {
@@ -348,13 +502,27 @@ private:
 
     static uint64_t count_rows(State state, lockstep_scan opened) { return lockstep_scan_count(state, &opened); }
 
-    static Page<Row> read_page(State state, lockstep_scan opened, size_t size)
+    static std::optional<Pair> first_of(const Rows<Row> &rows)
+    {
+        const auto found = rows.begin();
+        if (found == rows.end()) return std::nullopt;
+        return *found;
+    }
+
+    template <PageItems items>
+    static PageOf<items> read_page(State state, lockstep_scan opened, size_t size)
     {
         if (size == 0) throw Error(LOCKSTEP_GRPC_INVALID_ARGUMENT, "the page size must be at least 1");
 
-        Page<Row> result;
-        while (result.rows.size() < size && lockstep_scan_next(state, &opened))
-            result.rows.push_back(detail::load<Row>(opened.row, "the row ", view(opened.id)));
+        PageOf<items> result;
+        size_t page_bytes = 0;
+        while (result.rows.size() < size && lockstep_scan_next_in_page(state, &opened, &page_bytes)) {
+            Row row = detail::load<Row>(opened.row, "the row ", view(opened.id));
+            if constexpr (items == kWithIds)
+                result.rows.push_back({view(opened.id), std::move(row)});
+            else
+                result.rows.push_back(std::move(row));
+        }
 
         result.next_page_token = view(lockstep_scan_token(state, &opened));
         return result;

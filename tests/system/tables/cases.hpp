@@ -30,6 +30,7 @@ constexpr Index<Item> kByEmail(
     lockstep::kUnique);
 
 constexpr lockstep::Table<Item> kItems("item", kByRank, kByTag, kByEmail);
+constexpr lockstep::Table<Item> kLines("line", lockstep::kEmitChanges);
 
 inline Item ItemOf(const std::string &id, int rank)
 {
@@ -116,6 +117,43 @@ inline int Store(State state, std::string_view place, const Item &item)
     return state.reply("ok");
 }
 
+inline int First(State state, std::string_view order, bool reverse)
+{
+    const auto found =
+        order == "id" ? kItems.first(state, {.reverse = reverse}) : kItems.first(state, kByRank, {.reverse = reverse});
+    return state.reply(found ? found->id : "none");
+}
+
+// Replace the digits 0 and 1 by those bytes, or the reverse.
+inline std::string SwapDigits(std::string text)
+{
+    for (char &letter : text)
+        if (letter == 0 || letter == 1 || letter == '0' || letter == '1') letter ^= '0';
+    return text;
+}
+
+inline int ListLines(State state, const Key &prefix, std::string_view token)
+{
+    state.reply(std::to_string(kLines.count(state, prefix)) + ",");
+
+    const auto page = kLines.page<lockstep::kWithIds>(state, prefix, token, 10);
+    for (const auto &[id, line] : page.rows) {
+        const auto [text, number] = Key::decode<std::string, int64_t>(id);
+        state.reply(SwapDigits(text) + "/" + std::to_string(number) + ",");
+    }
+    return state.reply(page.next_page_token);
+}
+
+inline int Decode(std::string_view shape, const Key &key)
+{
+    if (shape == "byte") return std::get<1>(Key::decode<std::string, uint8_t>(key));
+    if (shape == "rest") return std::get<0>(Key::decode<int>(std::get<1>(Key::decode<std::string, Key>(key))));
+    if (shape == "short") Key::decode<std::string>(key);
+    if (shape == "long") Key::decode<std::string, int, int>(key);
+    if (shape == "swapped") Key::decode<int64_t, std::string>(key);
+    return 0;
+}
+
 inline int Apply(State state, std::string_view command)
 {
     std::istringstream stream{std::string(command)};
@@ -127,6 +165,21 @@ inline int Apply(State state, std::string_view command)
     if (verb == "store") return Store(state, words[1], Flawed(words[2], words[3]));
     if (verb == "read") return state.reply(kItems.get(state, "x") ? "ok" : "none");
 
+    if (verb == "require") return state.reply(std::to_string(kItems.require(state, words[1]).rank()));
+    if (verb == "first") return First(state, words[1], words[2] == "reverse");
+    if (verb == "lines") return ListLines(state, Key(SwapDigits(words[1])), words[2]);
+    if (verb == "decode") return state.reply(std::to_string(Decode(words[1], Key(words[2], std::stoi(words[3])))));
+
+    if (verb == "raise") {
+        const Item raised = kItems.update(state, words[1], [](Item &item) { item.set_rank(item.rank() + 10); });
+        return state.reply(std::to_string(raised.rank()));
+    }
+    if (verb == "line") {
+        Item line;
+        line.set_blob(std::string(std::stoul("0" + words[3]) << 10, 'x'));
+        kLines.put(state, Key(SwapDigits(words[1]), std::stoll(words[2])), line);
+        return state.reply("ok");
+    }
     if (verb == "put") {
         Item item = ItemOf(words[1], std::stoi(words[2]));
         item.set_email(words[3]);

@@ -33,6 +33,7 @@ const BY_RANK: Index<Item> = Index::new("rank", |item| key!(item.rank as u64));
 const BY_TAG: Index<Item> = Index::repeated("tag", |item| item.tags.iter().map(|tag| key!(tag)).collect());
 const BY_EMAIL: Index<Item> = Index::<Item>::optional("email", |item| email_key(&item.email)).unique();
 const ITEMS: Table<Item> = Table::new("item", "").indexes(&[BY_RANK, BY_TAG, BY_EMAIL]);
+const LINES: Table<Item> = Table::new("line", "").emit_changes();
 
 fn email_key(email: &str) -> Option<Key> {
     (email != "-").then(|| key!(email))
@@ -97,6 +98,47 @@ fn page(state: &State, token: &str) -> Result {
     state.reply(page.next_page_token)
 }
 
+fn first(state: &State, order: &str, is_reverse: bool) -> Result {
+    let found = match (order, is_reverse) {
+        ("id", false) => ITEMS.scan(state).first()?,
+        ("id", true) => ITEMS.scan(state).rev().first()?,
+        (_, false) => ITEMS.scan_index(state, &BY_RANK).first()?,
+        (_, true) => ITEMS.scan_index(state, &BY_RANK).rev().first()?,
+    };
+    state.reply(found.map_or(&b"none"[..], |(id, _)| id))
+}
+
+fn line_text(word: &str) -> String {
+    word.replace('0', "\0").replace('1', "\x01")
+}
+
+fn put_line(state: &State, text: &str, number: &str, kibibytes: &str) -> Result {
+    let filler = "x".repeat(1 + (kibibytes.parse::<usize>().unwrap() << 10));
+    let id = key!(line_text(text), number.parse::<i64>().unwrap());
+    LINES.replace(state, id, &item_of(filler, 0, "-"))
+}
+
+fn list_lines(state: &State, prefix: &Key, token: &str) -> Result {
+    write!(state, "{},", LINES.scan(state).prefix(prefix).count())?;
+
+    let page = LINES.scan(state).prefix(prefix).page_with_ids(token, 10)?;
+    for (id, _) in page.rows {
+        let (text, number): (String, i64) = Key::decode(id);
+        write!(state, "{}/{number},", text.replace('\0', "0").replace('\x01', "1"))?;
+    }
+    state.reply(page.next_page_token)
+}
+
+fn decode(shape: &str, key: Key) -> i64 {
+    match shape {
+        "byte" => Key::decode::<(String, u8)>(key).1.into(),
+        "rest" => Key::decode(Key::decode::<(Vec<u8>, Key)>(key).1),
+        "short" => Key::decode::<String>(key).len() as i64,
+        "long" => Key::decode::<(String, i64, i64)>(key).1,
+        _ => Key::decode::<(i64, String)>(key).0,
+    }
+}
+
 fn apply(state: &State, command: &[u8]) -> Result {
     let text = String::from_utf8_lossy(command);
 
@@ -108,6 +150,14 @@ fn apply(state: &State, command: &[u8]) -> Result {
         ["find", email] => {
             let found = ITEMS.find(state, &BY_EMAIL, email_key(email).unwrap_or_default())?;
             return state.reply(found.map_or("none".into(), |item| item.id));
+        }
+        ["require", id] => return write!(state, "{}", ITEMS.require(state, id)?.rank),
+        ["raise", id] => return write!(state, "{}", ITEMS.modify(state, id, |item| item.rank += 10)?.rank),
+        ["first", order, reverse @ ..] => return first(state, order, !reverse.is_empty()),
+        ["line", text, number, size @ ..] => put_line(state, text, number, size.first().unwrap_or(&"0"))?,
+        ["lines", text, token @ ..] => return list_lines(state, &key!(line_text(text)), token.first().unwrap_or(&"")),
+        ["decode", shape, text, number] => {
+            return write!(state, "{}", decode(shape, key!(text, number.parse::<i64>().unwrap())))
         }
         ["walk", order, action @ ..] => return walk(state, order, action),
         ["store", "row", flaw] => save(state, item_of("x", 0, if *flaw == "text" { "ü" } else { "-" }))?,
@@ -128,5 +178,5 @@ lockstep_state::machine! {
     version: "1",
     apply: apply,
     on_timer: |state, _, _| save(state, item_of(state.new_id(), ITEMS.scan(state).count(), "-")),
-    schema: &[&ITEMS],
+    schema: &[&ITEMS, &LINES],
 }

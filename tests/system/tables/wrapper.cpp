@@ -32,8 +32,8 @@ constexpr unsigned char kDescriptors[] = {
 };
 
 constexpr Table<Note> kNotes("note", kByRank, kByTag, kByNumber);
-constexpr Table<Note> kLines("line");
-constexpr lockstep::Schema kSchema(kDescriptors, kNotes, kLines, cases::kItems);
+constexpr Table<Note> kLines("part");
+constexpr lockstep::Schema kSchema(kDescriptors, kNotes, kLines, cases::kItems, cases::kLines);
 
 static Note NoteOf(int rank, std::initializer_list<const char *> tags, const char *number = "")
 {
@@ -107,7 +107,7 @@ static int UseTemporaries(State state)
 
     lockstep::IdRange ids{.prefix = Key(name)};
     ids.from = Key(name, 2);
-    const lockstep::Keys keys{.prefix = "line/" + std::string(Key(name))};
+    const lockstep::Keys keys{.prefix = "part/" + std::string(Key(name))};
     const lockstep::Value value = name + "!";
 
     const auto scan = state.scan(keys);
@@ -159,6 +159,10 @@ static int UseViews(State state)
 constexpr lockstep::Keys kLineKeys{.prefix = "line/", .from = {"line/s", 5}};
 static_assert(kLineKeys.prefix == "line/" && kLineKeys.from == kLineKeys.prefix && kLineKeys.to.empty());
 static_assert(kLineKeys.prefix.substr(1).starts_with("ine"));
+
+// The word for a feed may stand anywhere after the name.
+static_assert(Table<Note>("feed", kByRank, lockstep::kEmitChanges, kByTag).emits_changes && !kNotes.emits_changes);
+static_assert(Table<Note>("feed", kByRank, lockstep::kEmitChanges, kByTag).indexes[1] == &kByTag);
 
 // Tables and schemas keep pointers to their arguments.
 static_assert(std::constructible_from<Table<Note>, const char *, const Index<Note> &>);
@@ -249,7 +253,9 @@ static int Apply(State state, std::string_view word)
     if (word == "bounds")
         return ReplyRanks(state, kNotes.scan(state, kByRank, {.from = Key(urgent, -1), .to = Key(urgent, 10)}));
     if (word == "tags") return ReplyRanks(state, kNotes.scan(state, kByTag, {}));
-    if (word == "lines") return ReplyRanks(state, kLines.scan(state, {.prefix = Key("a/b")}));
+    if (word == "lines") return ReplyRanks(state, kLines.scan(state, Key("a/b")));
+    if (word == "first-line") return state.reply(std::to_string(kLines.first(state, Key("a/b"))->row.rank()));
+    if (word == "kind") return state.reply(Note::Kind_Name(std::get<0>(Key::decode<Note::Kind>(urgent))));
     if (word == "count") return state.reply(std::to_string(kNotes.count(state, kByTag, Key("y"))));
     if (word == "first-page") return state.reply(std::to_string(kNotes.page(state, {}, "", 2).rows.size()));
     if (word == "erase") return state.reply(kNotes.erase(state, "a") ? "erased" : "absent");

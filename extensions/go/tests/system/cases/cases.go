@@ -17,6 +17,7 @@ import (
 
 var (
 	items   = lockstep.NewTable("item", byRank, byTag, byEmail)
+	lines   = lockstep.NewTable[*pb.Item]("line").EmitChanges()
 	byRank  = lockstep.NewIndex("rank", func(item *pb.Item) lockstep.Key { return lockstep.NewKey(item.Rank) })
 	byTag   = lockstep.NewMultiIndex("tag", tagKeys)
 	byEmail = lockstep.NewIndex("email", func(item *pb.Item) lockstep.Key { return emailKey(item.Email) }).Unique()
@@ -138,6 +139,54 @@ func ranges(tx *lockstep.Tx, key lockstep.Key) (reply []byte) {
 	return reply
 }
 
+func first(tx *lockstep.Tx, order string, reverse bool) []byte {
+	id, _, exists := items.First(tx, lockstep.Range{Reverse: reverse})
+	if order == "rank" {
+		id, _, exists = byRank.First(tx, lockstep.KeyRange{Reverse: reverse})
+	}
+
+	if !exists {
+		return []byte("none")
+	}
+	return []byte(id)
+}
+
+var swapDigits = strings.NewReplacer("0", "\x00", "1", "\x01", "\x00", "0", "\x01", "1").Replace
+
+func listLines(tx *lockstep.Tx, prefix lockstep.Key, token string) []byte {
+	reply := fmt.Appendf(nil, "%d,", lines.Count(tx, prefix.Range()))
+
+	ids, _, token := lines.PageWithIDs(tx, prefix.Range(), token, 10)
+	for _, id := range ids {
+		var text string
+		var position int64
+		lockstep.Key(id).Decode(&text, &position)
+		reply = fmt.Appendf(reply, "%s/%d,", swapDigits(text), position)
+	}
+	return append(reply, token...)
+}
+
+func decode(shape string, key lockstep.Key) (result int64) {
+	var text []byte
+	switch shape {
+	case "byte":
+		var small uint8
+		key.Decode(&text, &small)
+		return int64(small)
+	case "rest":
+		var rest lockstep.Key
+		key.Decode(&text, &rest)
+		rest.Decode(&result)
+	case "short":
+		key.Decode(&text)
+	case "long":
+		key.Decode(&text, &result, &result)
+	default:
+		key.Decode(&result, &text)
+	}
+	return result
+}
+
 func apply(tx *lockstep.Tx, command []byte) (reply []byte, err error) {
 	words := strings.Fields(string(command))
 	for len(words) < 4 {
@@ -157,6 +206,20 @@ func apply(tx *lockstep.Tx, command []byte) (reply []byte, err error) {
 			return []byte(item.Id), nil
 		}
 		return []byte("none"), nil
+	case "require":
+		return fmt.Append(nil, items.Require(tx, words[1]).Rank), nil
+	case "raise":
+		return fmt.Append(nil, items.Update(tx, words[1], func(item *pb.Item) { item.Rank += 10 }).Rank), nil
+	case "first":
+		return first(tx, words[1], words[2] == "reverse"), nil
+	case "line":
+		position, _ := strconv.ParseInt(words[2], 10, 64)
+		id := lockstep.NewKey(swapDigits(words[1]), position)
+		lines.Put(tx, string(id), &pb.Item{Blob: make([]byte, number(words[3])<<10)})
+	case "lines":
+		return listLines(tx, lockstep.NewKey(swapDigits(words[1])), words[2]), nil
+	case "decode":
+		return fmt.Append(nil, decode(words[1], lockstep.NewKey(words[2], number(words[3])))), nil
 	case "ranges":
 		return ranges(tx, emailKey(words[1])), nil
 	case "walk":
@@ -196,7 +259,7 @@ func init() {
 	lockstep.Register(lockstep.Machine{
 		Name:    "cases",
 		Version: "1",
-		Tables:  []lockstep.AnyTable{items},
+		Tables:  []lockstep.AnyTable{items, lines},
 		Apply:   apply,
 		OnTimer: onTimer,
 	})
