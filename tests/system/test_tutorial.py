@@ -306,9 +306,29 @@ class Tables(Reader):
         elif language != "text":
             super().use_code(instruction, language, code)
 
+    def check_recipes(self):
+        """Each recipe gets more rows than fit into two batches, and one row that must stay."""
+        script = []
+        for number in range(2100):
+            script.append("PutUser " + json.dumps({"id": f"u{number}", "email": f"{number}@", "team": "old"}))
+            script.append("LogIn " + json.dumps({"user": f"u{number}", "seconds": 3600}))
+        script += ['PutUser {"id":"stays","team":"older"}', 'LogIn {"user":"stays","seconds":10000}']
+        script += ['DeleteTeam {"team":"old"}', "+ 2h", "? .rows user", "? .rows session"]
+        script += ["+ 2h", "? .rows session", "? .timers", "? .dead-letters"]
+        (self.project / "recipes.txt").write_text("\n".join(script))
+
+        words = [settings.PROGRAM, "machine", "run", "users.so", "recipes.txt", "-o", "json"]
+        code, out, errors = process.run(words, settings.timeout(120), **self.place(""))
+        self.assertEqual(code, 0, errors)
+
+        lists = [call["reply"] for call in map(json.loads, out.splitlines()) if call["kind"] == "query"]
+        self.assertEqual([re.findall(r"(?m)^\w+", rows) for rows in lists], [["stays"], ["stays"], [], [], []])
+
     def test_the_guide_in_cpp_and_in_c(self):
         self.follow(settings.SOURCE / "docs/tables.md")
         self.run_command("", "lockstep machine replay --key user/bob", '...{"id":"bob","email":"bob@example.com",...')
+
+        self.check_recipes()
 
         # Two users with the team "t", of whom "b" is younger.
         (self.project / "plain.txt").write_text(
