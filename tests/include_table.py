@@ -140,6 +140,7 @@ FOLDERS = {
         "statemachine/runtime.h",
         "statemachine/runtime/managed/managed.h",
         "statemachine/records/record.h",
+        "statemachine/rejection.h",
     ],
     "statemachine/runtime/managed": [
         "base/",

@@ -215,6 +215,17 @@ static void prompt_output_encoded(Output__Interaction *output, const struct inte
     }
 }
 
+static void prompt_output_rejection(Output__Interaction *output, struct rejection_body body)
+{
+    output->reply = output_bytes(body.text.at, body.text.count);
+
+    struct lockstep_wire details = lockstep_wire_of(body.details.at, body.details.count);
+    for (struct rejection_detail detail; rejection_next_detail(&details, &detail);)
+        OUTPUT_ADD(output, details,
+                   OUTPUT(RejectionDetail, .type = output_slice(call_detail_type(detail)),
+                          .data = output_bytes(detail.message.at, detail.message.count)));
+}
+
 /* Add the jobs that the interaction has taken or listed. */
 static void prompt_output_jobs(Output__Interaction *output, const struct interaction *interaction)
 {
@@ -249,7 +260,11 @@ static void prompt_print_json(const struct interaction *interaction, struct kit_
                .command_position = deferring != NULL ? deferring->stamp.position : 0,
                .time_ns = interaction->stamp.time_ns, .code = rejection.status, .own_code = rejection.code);
 
-    if (responses == NULL || result.number != 0) output->reply = output_slice(result.head);
+    if (responses != NULL && result.number > 0)
+        prompt_output_rejection(output, call_rejection_body(result));
+    else if (responses == NULL || result.number != 0)
+        output->reply = output_slice(result.head);
+
     if (responses != NULL) {
         for (struct slice rest = slice_of_buffer(responses); rest.size > 0;)
             OUTPUT_ADD(output, responses, output_json(slice_split(&rest, '\n')));

@@ -34,6 +34,13 @@ static void step_digest_fail(struct lockstep_call *call, int32_t status, const c
     outer->fail(outer, status, message);
 }
 
+static void step_digest_reject(struct lockstep_call *call, int32_t status, struct lockstep_bytes rejection)
+{
+    struct lockstep_call *outer = step_digest_add(call, STEP_FAILS, &status, sizeof status);
+    (void)step_digest_add(call, STEP_FAILS, rejection.at, rejection.count);
+    outer->reject(outer, status, rejection);
+}
+
 /* No client sees a cursor, and a cursor stays on its node, so it may differ between replicas. */
 static void step_digest_resume(struct lockstep_call *call, struct lockstep_bytes cursor,
                                const struct lockstep_bytes *prefixes, size_t prefix_count)
@@ -56,6 +63,7 @@ struct step_digest step_digest_of(struct lockstep_call *outer, const char *path)
     digest.call.fail = step_digest_fail;
     digest.call.resume = step_digest_resume;
     digest.call.announce = step_digest_announce;
+    digest.call.reject = step_digest_reject;
 
     digest.input_hash = trace_hash(outer->cluster_id, path, strlen(path));
     digest.input_hash = trace_hash(digest.input_hash, outer->client, strlen(outer->client));

@@ -185,6 +185,18 @@ bool call_response_respell(const struct machine_under_test *machine, const struc
     return is_valid;
 }
 
+struct rejection_body call_rejection_body(struct kit_message result)
+{
+    return rejection_body_of((struct lockstep_bytes){result.head.data, result.head.size});
+}
+
+struct slice call_detail_type(struct rejection_detail detail)
+{
+    const char *url = detail.type_url.at;
+    const char *slash = memrchr(url, '/', detail.type_url.count);
+    return slice_between(slash != nullptr ? slash + 1 : url, url + detail.type_url.count);
+}
+
 bool call_responses_write(const struct machine_under_test *machine, const struct service_method *method,
                           struct kit_message result, struct buffer *to, char why[WHY_BYTES])
 {
@@ -205,7 +217,33 @@ bool call_responses_write(const struct machine_under_test *machine, const struct
     if (result.number > LOCKSTEP_GRPC_UNAUTHENTICATED && result.number <= MANAGED_CODE_MAX)
         return reason_format(why, "%s rejects with the code %d, which is not a gRPC status", method_short_name(method),
                              result.number);
+    if (result.number > 0 && call_rejection_body(result).lacks_details)
+        return reason_format(why, "%s rejects with details that are malformed, or exceed %d bytes",
+                             method_short_name(method), LOCKSTEP_DETAILS_BYTES_MAX);
     return is_valid;
+}
+
+static void call_rejection_write(struct kit_message result, struct buffer *to)
+{
+    const struct rejection rejection = rejection_of(result.number);
+    const struct rejection_body body = call_rejection_body(result);
+    const struct slice text = {body.text.at, body.text.count};
+
+    if (rejection.has_code)
+        kit_print(to, "refused (%s, code %d): %.*s\n", grpc_status_name(rejection.status), rejection.code,
+                  SLICE_WHOLE(text));
+    else if (result.number <= LOCKSTEP_GRPC_UNAUTHENTICATED)
+        kit_print(to, "refused (%s): %.*s\n", grpc_status_name(result.number), SLICE_WHOLE(text));
+    else
+        kit_print(to, "refused (code %d): %.*s\n", result.number, SLICE_WHOLE(text));
+
+    struct lockstep_wire details = lockstep_wire_of(body.details.at, body.details.count);
+    for (struct rejection_detail detail; rejection_next_detail(&details, &detail);) {
+        kit_print(to, "detail %.*s %%", SLICE_WHOLE(call_detail_type(detail)));
+        for (size_t i = 0; i < detail.message.count; i++)
+            kit_print(to, " %02x", ((const uint8_t *)detail.message.at)[i]);
+        kit_print(to, "\n");
+    }
 }
 
 void call_result_write(const struct machine_under_test *machine, const struct service_method *method,
@@ -213,15 +251,7 @@ void call_result_write(const struct machine_under_test *machine, const struct se
 {
     char why[WHY_BYTES];
     (void)call_responses_write(machine, method, result, to, why);
-
-    const struct rejection rejection = rejection_of(result.number);
-    if (rejection.has_code)
-        kit_print(to, "refused (%s, code %d): %.*s\n", grpc_status_name(rejection.status), rejection.code,
-                  SLICE_WHOLE(result.head));
-    else if (result.number > 0 && result.number <= LOCKSTEP_GRPC_UNAUTHENTICATED)
-        kit_print(to, "refused (%s): %.*s\n", grpc_status_name(result.number), SLICE_WHOLE(result.head));
-    else if (result.number > 0)
-        kit_print(to, "refused (code %d): %.*s\n", result.number, SLICE_WHOLE(result.head));
+    if (result.number > 0) call_rejection_write(result, to);
 
     for (struct kit_message part; method->kind != LOCKSTEP_METHOD_COMMAND && kit_message_take(&result.body, &part);) {
         if (part.number == CHILD_STEP_CONTINUES) kit_print(to, "the stream would go on at once\n");

@@ -5,6 +5,7 @@
 #define LOCKSTEP_KIT_TESTING_CALLS_H
 
 #include "kit/testing/script_runner.h"
+#include "statemachine/rejection.h"
 
 /* The last part of the method's path, such as "Deposit". */
 const char *method_short_name(const struct service_method *method);
@@ -36,6 +37,12 @@ struct slice interaction_request(const struct service_method *method, const stru
 
 /* Whether a node would pass the request of this call on to the state machine. */
 bool interaction_is_well_formed(const struct service_method *method, const struct interaction *interaction);
+
+/* The text and the details of a rejected call. */
+struct rejection_body call_rejection_body(struct kit_message result);
+
+/* The full name of a detail's message type. */
+struct slice call_detail_type(struct rejection_detail detail);
 
 /* Add a line of JSON for each response of the result. false = the result breaks a rule of services, and `why` says
  * how. */

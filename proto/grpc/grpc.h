@@ -36,9 +36,13 @@ enum {
     GRPC_PREFIX_BYTES = 5,               /* a flag byte (1 = compressed) and the length in four bytes, big-endian */
     GRPC_HEADER_LIST_BYTES_MAX = 8192,   /* names, values and 32 bytes for each entry, as HTTP/2 counts */
     GRPC_STATUS_MESSAGE_BYTES_MAX = 384, /* a longer grpc-message is truncated after percent-encoding */
-    GRPC_PAIRS_MAX = 6,                  /* metadata entries kept or sent for a call */
-    GRPC_PAIRS_BYTES_MAX = 432,          /* of all names and values of a call */
+    GRPC_PAIRS_MAX = 6,                  /* metadata entries kept for a call, or sent with its request */
+    GRPC_PAIRS_BYTES_MAX = 432,          /* of all their names and values */
+    GRPC_TRAILERS_MAX = 7,               /* sent at the end of a call, apart from its status and message */
+    GRPC_TRAILERS_BYTES_MAX = 2560,      /* of all their names and values */
 };
+
+#define GRPC_STATUS_DETAILS "grpc-status-details-bin" /* the trailer with a google.rpc.Status */
 
 /* A metadata entry. Names are lower case. */
 struct grpc_pair {

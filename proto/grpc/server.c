@@ -72,7 +72,7 @@ struct grpc_call {
     uint64_t timeout_ns;
     enum grpc_status status; /* from grpc_call_finish() */
     /* From grpc_call_finish(), while replies wait. NULL = none. */
-    struct grpc_pairs *trailers;
+    struct trailers *trailers;
     char *traceparent; /* GRPC_TRACEPARENT_BYTES from the pool; NULL = none. Inline, it would double a call's block */
     char path[PATH_BYTES_MAX];
     char encoding[ENCODING_BYTES_MAX];
@@ -105,7 +105,14 @@ struct grpc_conn {
 
 /* ---- the end of an answer ---- */
 
-enum { NV_MAX = GRPC_PAIRS_MAX + 5 }; /* :status, content-type, grpc-status, grpc-message and the label */
+enum { NV_MAX = GRPC_TRAILERS_MAX + 5 }; /* :status, content-type, grpc-status, grpc-message and the label */
+
+/* What follows grpc-status. A copy that waits for the replies has its names and values in `text`. */
+struct trailers {
+    size_t count, text_bytes;
+    struct grpc_pair pair[GRPC_TRAILERS_MAX + 1]; /* grpc-message, and the owner's */
+    char text[];
+};
 
 static const char CONTENT_TYPE[] = "application/grpc";
 
@@ -115,7 +122,7 @@ static size_t nv_add_label(nghttp2_nv *nv, size_t count, const struct grpc_pair 
     return count;
 }
 
-static size_t nv_add_trailers(nghttp2_nv *nv, size_t count, enum grpc_status status, const struct grpc_pairs *pairs)
+static size_t nv_add_trailers(nghttp2_nv *nv, size_t count, enum grpc_status status, const struct trailers *pairs)
 {
     static const char *const digits[] = {"0", "1",  "2",  "3",  "4",  "5",  "6",  "7", "8",
                                          "9", "10", "11", "12", "13", "14", "15", "16"};
@@ -134,7 +141,7 @@ static size_t nv_add_trailers(nghttp2_nv *nv, size_t count, enum grpc_status sta
 }
 
 /* Answer a call that has no replies, with one HEADERS frame. gRPC calls this a Trailers-Only response. */
-static void submit_only_trailers(struct grpc_call *call, enum grpc_status status, const struct grpc_pairs *pairs)
+static void submit_only_trailers(struct grpc_call *call, enum grpc_status status, const struct trailers *pairs)
 {
     nghttp2_nv nv[NV_MAX];
     nv[0] = grpc_nv_static(":status", "200");
@@ -167,30 +174,64 @@ static void server_call_refuse(struct grpc_call *call, const char *http_status)
                            nghttp2_submit_response(call->conn->session.http2, call->stream.id, &nv, 1, NULL));
 }
 
+static void trailers_add(struct trailers *trailers, struct grpc_pair pair)
+{
+    const size_t text_bytes = trailers->text_bytes + pair.name.size + pair.value.size;
+    if (text_bytes > GRPC_STATUS_MESSAGE_BYTES_MAX + GRPC_TRAILERS_BYTES_MAX) return;
+
+    trailers->pair[trailers->count++] = pair;
+    trailers->text_bytes = text_bytes;
+}
+
+/* Returns NULL if out of memory. */
+static struct trailers *trailers_copy(const struct trailers *trailers, struct pool_budget *budget)
+{
+    struct trailers *copy = pool_take(budget, sizeof *copy + trailers->text_bytes);
+    if (copy == nullptr) return nullptr;
+
+    char *to = copy->text;
+    copy->count = trailers->count;
+    copy->text_bytes = trailers->text_bytes;
+    for (size_t i = 0; i < trailers->count; i++) {
+        const struct grpc_pair pair = trailers->pair[i];
+        copy->pair[i] = (struct grpc_pair){{to, pair.name.size}, {to + pair.name.size, pair.value.size}};
+        to = mempcpy(to, pair.name.data, pair.name.size);
+        to = mempcpy(to, pair.value.data, pair.value.size);
+    }
+    return copy;
+}
+
 /* Send the status and the trailers, after any replies that are still queued. */
-static void end_answer(struct grpc_call *call, enum grpc_status status, const struct grpc_pairs *pairs)
+static void end_answer(struct grpc_call *call, enum grpc_status status, struct slice message,
+                       const struct grpc_pair *pairs, size_t pair_count)
 {
     struct grpc_conn *conn = call->conn;
     lk_assert(!call->finished);
     call->finished = true;
 
+    char encoded[GRPC_STATUS_MESSAGE_BYTES_MAX];
+    const size_t encoded_bytes = message.size > 0 ? grpc_percent_encode(message, encoded, sizeof encoded) : 0;
+
+    struct trailers trailers;
+    trailers.count = trailers.text_bytes = 0;
+    if (encoded_bytes > 0)
+        trailers_add(&trailers, (struct grpc_pair){slice_of("grpc-message"), {encoded, encoded_bytes}});
+    for (size_t i = 0; i < pair_count; i++) trailers_add(&trailers, pairs[i]);
+
     if (call->answer == ANSWER_NONE) {
-        submit_only_trailers(call, status, pairs);
+        submit_only_trailers(call, status, &trailers);
         return;
     }
 
     /* Replies are still queued. Keep the trailers until read_replies() has sent the last one. */
     lk_assert(call->answer != ANSWER_ENDED);
     call->status = status;
-    if (pairs->count > 0) {
-        call->trailers = pool_take(&conn->session.protocol, sizeof *pairs);
+    if (trailers.count > 0) {
+        call->trailers = trailers_copy(&trailers, &conn->session.protocol);
         if (call->trailers == NULL) { /* without its trailers the status would be misleading */
             conn->session.failed = true;
             return;
         }
-        grpc_pairs_init(call->trailers);
-        for (size_t i = 0; i < pairs->count; i++)
-            grpc_pairs_add(call->trailers, pairs->pair[i].name, pairs->pair[i].value);
     }
 
     grpc_stream_resume(&call->conn->session, &call->stream);
@@ -222,18 +263,18 @@ static void server_calls_cancel(struct grpc_conn *conn)
 /* End a call because of an error of the client. */
 static void end_by_codec(struct grpc_call *call, enum grpc_status status, const char *message)
 {
-    struct grpc_pairs pairs;
-    grpc_pairs_init(&pairs);
+    struct grpc_pair pairs[2];
+    size_t count = 0;
     server_call_cancel(call);
     grpc_inbox_close(&call->stream.inbox, &call->conn->session.messages);
 
-    grpc_pairs_add_message(&pairs, slice_of(message));
-    if (status == GRPC_UNIMPLEMENTED) grpc_pairs_add(&pairs, slice_of("grpc-accept-encoding"), slice_of("identity"));
+    if (status == GRPC_UNIMPLEMENTED)
+        pairs[count++] = (struct grpc_pair){slice_of("grpc-accept-encoding"), slice_of("identity")};
 
     /* If no message has reached the owner, add the trailer that tells the client that a retry is safe. */
     struct grpc_pair untouched = call->conn->limits.untouched;
-    if (!call->delivered && untouched.name.size > 0) grpc_pairs_add(&pairs, untouched.name, untouched.value);
-    end_answer(call, status, &pairs);
+    if (!call->delivered && untouched.name.size > 0) pairs[count++] = untouched;
+    end_answer(call, status, slice_of(message), pairs, count);
 }
 
 /* ---- receiving ---- */
@@ -635,14 +676,9 @@ int grpc_call_reply(struct grpc_call *call, const uint8_t *bytes, size_t n)
 void grpc_call_finish(struct grpc_call *call, enum grpc_status status, struct slice message,
                       const struct grpc_pair *pairs, size_t pair_count)
 {
-    struct grpc_pairs all;
-    lk_assert(pair_count <= GRPC_PAIRS_MAX);
+    lk_assert(pair_count <= GRPC_TRAILERS_MAX);
     server_call_detach_owner(call);
-
-    grpc_pairs_init(&all);
-    if (message.size > 0) grpc_pairs_add_message(&all, message);
-    for (size_t i = 0; i < pair_count; i++) grpc_pairs_add(&all, pairs[i].name, pairs[i].value);
-    end_answer(call, status, &all);
+    end_answer(call, status, message, pairs, pair_count);
 }
 
 void grpc_call_consumed(struct grpc_call *call, size_t n)

@@ -25,7 +25,7 @@
 struct grpc_conn;
 struct grpc_call;
 
-enum { GRPC_CONN_BYTES = 512 << 10, GRPC_CALL_BYTES = 4096, GRPC_MESSAGE_SECONDS_MAX = 60, GRPC_KEY_BYTES_MAX = 128 };
+enum { GRPC_CONN_BYTES = 512 << 10, GRPC_CALL_BYTES = 8192, GRPC_MESSAGE_SECONDS_MAX = 60, GRPC_KEY_BYTES_MAX = 128 };
 
 enum { GRPC_TRACEPARENT_BYTES = 55 };
 
@@ -135,7 +135,7 @@ bool grpc_call_is_full(struct grpc_call *call);
 
 /* End the call after the waiting replies were sent. The pointer is invalid for the owner afterwards.
  * message  UTF-8, may be empty
- * pairs    at most GRPC_PAIRS_MAX trailers. Both are copied, and truncated at the limits of grpc.h. */
+ * pairs    at most GRPC_TRAILERS_MAX trailers. Both are copied. What exceeds the limits of grpc.h is left out. */
 void grpc_call_finish(struct grpc_call *call, enum grpc_status status, struct slice message,
                       const struct grpc_pair *pairs, size_t pair_count);
 

@@ -152,13 +152,6 @@ void grpc_pairs_add(struct grpc_pairs *pairs, struct slice name, struct slice va
     pair->value = (struct slice){pairs_append_text(pairs, value), value.size};
 }
 
-void grpc_pairs_add_message(struct grpc_pairs *pairs, struct slice message)
-{
-    char encoded[GRPC_STATUS_MESSAGE_BYTES_MAX];
-    size_t bytes = grpc_percent_encode(message, encoded, sizeof encoded);
-    if (bytes > 0) grpc_pairs_add(pairs, slice_of("grpc-message"), (struct slice){encoded, bytes});
-}
-
 /* nghttp2 declares the texts without const, but only reads them. */
 nghttp2_nv grpc_nv_copied(struct slice name, struct slice value)
 {

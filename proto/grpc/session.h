@@ -87,8 +87,6 @@ struct grpc_pairs {
 void grpc_pairs_init(struct grpc_pairs *pairs);
 /* Add a pair. A pair that does not fit is left out. */
 void grpc_pairs_add(struct grpc_pairs *pairs, struct slice name, struct slice value);
-/* Add grpc-message, percent-encoded. */
-void grpc_pairs_add_message(struct grpc_pairs *pairs, struct slice message);
 
 /* A header with static text. nghttp2 keeps the pointers. */
 nghttp2_nv grpc_nv_static(const char *name, const char *value);

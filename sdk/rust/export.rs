@@ -248,9 +248,13 @@ unsafe fn call(raw: *mut lockstep_state, function: impl FnOnce(&State) -> Result
     let state = State(View { raw });
     match panics::catch(Some(state.host()), || function(&state)) {
         Ok(Ok(())) => 0,
-        Ok(Err(Refusal { code, why })) => {
-            (state.calls().reject)(raw, lend(why.as_bytes()));
-            code.into()
+        Ok(Err(refusal)) => {
+            if refusal.details.is_empty() || state.command().kind != crate::ffi::LOCKSTEP_CALL {
+                (state.calls().reject)(raw, lend(refusal.why.as_bytes()));
+            } else {
+                (state.calls().reject)(raw, lend(&refusal.encode_with_details()));
+            }
+            refusal.code.into()
         }
         Err(text) => (state.calls().fault)(raw, lend(text.as_bytes())),
     }

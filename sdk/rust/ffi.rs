@@ -6,6 +6,7 @@
 use std::os::raw::{c_char, c_int, c_void};
 
 pub const LOCKSTEP_RUNTIME_ABI: u32 = 400;
+pub const LOCKSTEP_CALL: u32 = 6;
 pub const LOCKSTEP_METHOD_COMMAND: u32 = 1;
 pub const LOCKSTEP_METHOD_QUERY: u32 = 2;
 pub const LOCKSTEP_METHOD_NODE_QUERY: u32 = 3;
@@ -218,6 +219,7 @@ pub struct lockstep_call {
     pub fail: *const c_void,
     pub resume: unsafe extern "C" fn(*mut lockstep_call, lockstep_bytes, *const lockstep_bytes, usize),
     pub announce: unsafe extern "C" fn(*mut lockstep_call, u64),
+    pub reject: *const c_void,
 }
 
 #[repr(C)]

@@ -73,6 +73,16 @@ pub type Result<T = ()> = std::result::Result<T, Refusal>;
 pub struct Refusal {
     code: u16,
     why: Cow<'static, str>,
+    details: Vec<Detail>,
+}
+
+/// An encoded message that describes a [`Refusal`] to a program.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Detail {
+    /// The full name of the message's type, such as `google.rpc.ErrorInfo`.
+    pub type_name: String,
+    /// The message in the protobuf wire format.
+    pub message: Vec<u8>,
 }
 
 impl Refusal {
@@ -83,7 +93,46 @@ impl Refusal {
             (1..=999).contains(&code),
             "the code of a refusal must be 1 to 999, but is {code}"
         );
-        Self { code, why: why.into() }
+        Self {
+            code,
+            why: why.into(),
+            details: Vec::new(),
+        }
+    }
+
+    /// Add a message that the gRPC client of a method gets in `grpc-status-details-bin`. `type_name` is its full name,
+    /// such as `google.rpc.ErrorInfo`. Details beyond 1,024 bytes in all are left out.
+    #[must_use]
+    pub fn with_detail(mut self, type_name: &str, message: &impl Message) -> Self {
+        self.details.push(Detail {
+            type_name: type_name.into(),
+            message: message.to_unchecked_bytes(),
+        });
+        self
+    }
+
+    /// The details, in the order in which they were added.
+    pub fn details(&self) -> &[Detail] {
+        &self.details
+    }
+
+    /// The text and the details, as `lockstep_rejection_write()` encodes them.
+    fn encode_with_details(&self) -> Vec<u8> {
+        let field = |number, payload: &[u8]| {
+            let wire_type = wire::DELIMITED;
+            wire::Tag { number, wire_type }.record(payload)
+        };
+
+        let mut encoded: Vec<u8> = self.why.bytes().take_while(|&byte| byte != 0).collect();
+        encoded.extend(b"\0\xff");
+        for detail in &self.details {
+            let mut any = field(1, format!("type.googleapis.com/{}", detail.type_name).as_bytes());
+            if !detail.message.is_empty() {
+                any.extend(field(2, &detail.message));
+            }
+            encoded.extend(field(3, &any));
+        }
+        encoded
     }
 
     /// The code, which in a service is a [`status`].

@@ -269,7 +269,15 @@ fn outcome(result: Json) -> Result<Json> {
         code => Err(Refusal {
             code: code as u16,
             why: String::from_utf8_lossy(&result.bytes("reply")).into_owned().into(),
+            details: result.list("details").iter().map(detail).collect(),
         }),
+    }
+}
+
+fn detail(detail: &Json) -> crate::Detail {
+    crate::Detail {
+        type_name: detail.text("type").into(),
+        message: detail.bytes("data"),
     }
 }
 

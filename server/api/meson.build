@@ -48,6 +48,7 @@ lib_api = static_library(
   'grpc/router.c',
   'grpc/service_calls.c',
   'grpc/sessions.c',
+  'grpc/status_details.c',
   'grpc/stream.c',
   'grpc/watch.c',
   'http/hosts.c',

@@ -21,6 +21,7 @@
 #include <sys/param.h>
 #include <xxhash.h>
 
+#include "statemachine/rejection.h"
 #include "statemachine/runner/internal.h"
 
 enum { STEP_KEPT_BYTES_MAX = 4 << 20 }; /* a larger buffer is freed after its step */
@@ -99,7 +100,7 @@ static struct step_run *step_run_of(struct lockstep_call *call)
  * or the common event prefix of a waiting stream. */
 static void step_keep_text(struct step_run *step, struct lockstep_bytes text)
 {
-    step->result.text = (struct lockstep_bytes){step->text, MIN(text.count, sizeof step->text)};
+    step->result.text = (struct lockstep_bytes){step->text, MIN(text.count, LOCKSTEP_EVENT_NAME_BYTES_MAX)};
     if (text.count > 0) memcpy(step->text, text.at, step->result.text.count);
 }
 
@@ -210,9 +211,21 @@ static void step_complete_part(struct step_run *step)
     if (!is_last) step->result.next = STEP_NEXT_AT_ONCE;
 }
 
-/* Implements lockstep_call.fail: end the call with a status that the state machine has chosen. Errors that lockstep
+/* Keep a rejection's text and its details. Each is truncated separately, so that a long text displaces no detail. */
+static void step_keep_rejection(struct step_run *step, struct lockstep_bytes rejection)
+{
+    const size_t text_bytes = rejection_body_of(rejection).text.count;
+    step_keep_text(step, (struct lockstep_bytes){rejection.at, text_bytes});
+
+    const size_t kept_bytes = step->result.text.count;
+    const size_t rest_bytes = MIN(rejection.count - text_bytes, sizeof step->text - kept_bytes);
+    if (rest_bytes > 0) memcpy(step->text + kept_bytes, (const char *)rejection.at + text_bytes, rest_bytes);
+    step->result.text.count += rest_bytes;
+}
+
+/* Implements lockstep_call.reject: end the call with a status that the state machine has chosen. Errors that lockstep
  * detects go through step_abort() instead. */
-static void step_fail(struct lockstep_call *call, int32_t status, const char *message)
+static void step_reject(struct lockstep_call *call, int32_t status, struct lockstep_bytes rejection)
 {
     struct step_run *step = step_run_of(call);
     if (status <= 0)
@@ -224,7 +237,12 @@ static void step_fail(struct lockstep_call *call, int32_t status, const char *me
 
     /* A stream still delivers the responses that were sent before the error. */
     if (!step->streams_responses) step->complete_bytes = 0;
-    step_keep_text(step, lockstep_text(message != NULL ? message : ""));
+    step_keep_rejection(step, rejection);
+}
+
+static void step_fail(struct lockstep_call *call, int32_t status, const char *message)
+{
+    step_reject(call, status, lockstep_text(message != NULL ? message : ""));
 }
 
 /* Implements lockstep_call.resume: save the cursor, and decide which event triggers the next step. */
@@ -289,7 +307,8 @@ static void step_serve(struct runner *runner, const struct step *asked, const st
                                              .send = step_send,
                                              .fail = step_fail,
                                              .resume = step_resume,
-                                             .announce = step_announce};
+                                             .announce = step_announce,
+                                             .reject = step_reject};
 
     runner_profile_begin_method(runner, method);
     runner_enter(runner, CALL_QUERY);

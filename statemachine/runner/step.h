@@ -18,7 +18,8 @@
 enum {
     STEP_CHUNK_BYTES_MAX = 512 << 10,
     STEP_LARGE_BYTES = 8 << 20, /* a step with more responses is large */
-    STEP_TEXT_BYTES_MAX = LOCKSTEP_EVENT_NAME_BYTES_MAX,
+    /* A prefix or a text; a rejection's details, with their mark; and a byte that shows whether there were more. */
+    STEP_TEXT_BYTES_MAX = LOCKSTEP_EVENT_NAME_BYTES_MAX + LOCKSTEP_DETAILS_BYTES_MAX + sizeof LOCKSTEP_DETAILS_MARK,
     STEP_PREFIX_BYTES = 5 /* of a response: a zero, and the length in four bytes, big-endian */
 };
 

@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_machine.c - a plain machine with every kind of method. Its state is a total.
  *   Add...        add `number`, emit the event "total", and answer the total. The text "refuse": refuse with the code `number`.
+ *                 The text "slow": compute for some milliseconds first.
  *   Get           answers the total. The texts in counter_get() make it answer much, or misbehave.
  *   Follow        sends each total from `number` on, one in a step. The text "large": with 2 MiB of text each; "huge": with 9 MiB.
  *   Talk, Count   answers each message with the number of its messages so far.
- *   Node          answers the node's name. The text "crash" crashes it. */
+ *   Node          answers the node's name. The text "crash" crashes it.
+ * Every method answers the text "who" with the client's name, and rejects the text "details" with details. */
 #include <stdlib.h>
 
 #include "lockstep/service.h"
@@ -50,6 +52,20 @@ static void note_write(struct lockstep_call *call, size_t text_bytes, uint64_t n
         call->write(call, bytes, count = text_bytes < sizeof bytes ? text_bytes : sizeof bytes);
 }
 
+/* Encode a rejection with two details: an empty note, and a note of `number` bytes. The text is long if those are many. */
+static struct lockstep_bytes note_reject(struct note note, uint8_t to[8192])
+{
+    char why[2001] = "nö", text[2000];
+    uint8_t message[sizeof text + 8];
+    const size_t text_bytes = note.number < sizeof text ? note.number : sizeof text;
+    for (size_t i = strlen(why); text_bytes > 100 && i + 2 < sizeof why; i += 2) memcpy(why + i, "ö", 2);
+    memset(text, 'x', text_bytes);
+
+    const size_t message_bytes = (size_t)(lockstep_wire_put_bytes(message, 1, text, text_bytes) - message);
+    const struct lockstep_detail details[] = {{"test.v1.Note", {"", 0}}, {"test.v1.Note", {message, message_bytes}}};
+    return (struct lockstep_bytes){to, lockstep_rejection_write(to, why, details, 2)};
+}
+
 static int counter_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     uint64_t *total = machine;
@@ -57,10 +73,23 @@ static int counter_apply(void *machine, struct lockstep_batch *batch, struct loc
         const struct note note = note_read((struct lockstep_bytes){command->payload, command->payload_bytes}, 1);
         uint8_t reply[16];
         if (note_says(note, "crash")) abort();
+        if (note_says(note, "details")) {
+            const struct lockstep_bytes rejection = note_reject(note, (uint8_t[8192]){0});
+            const int code = lockstep_status_with_code(LOCKSTEP_GRPC_NOT_FOUND, 7);
+            replies->answer(replies, LOCKSTEP_REJECT, code, rejection.at, rejection.count);
+            continue;
+        }
+        if (note_says(note, "who")) {
+            uint8_t name[80];
+            const uint8_t *end = lockstep_wire_put_bytes(name, 1, command->client, strlen(command->client));
+            replies->answer(replies, LOCKSTEP_OK, 0, name, (size_t)(end - name));
+            continue;
+        }
         if (command->kind != LOCKSTEP_CALL || note_says(note, "refuse")) {
             replies->answer(replies, LOCKSTEP_REJECT, note.number != 0 ? (int32_t)note.number : 1, "nö", strlen("nö"));
             continue;
         }
+        for (volatile unsigned i = 0; note_says(note, "slow") && i < 20000000; i++) continue;
         *total += note.number;
         replies->event(replies, "total", 5, NULL, 0);
         replies->answer(replies, LOCKSTEP_OK, 0, reply, (size_t)(lockstep_wire_put_uint(reply, 2, *total) - reply));
@@ -129,6 +158,16 @@ static int counter_serve(void *machine, struct lockstep_call *call)
     const struct lockstep_bytes name = note_read(call->node, 3).text;
     uint8_t reply[128];
     if (call->method == NODE && note_says(note, "crash")) abort();
+    if (note_says(note, "details")) {
+        if (call->method == FOLLOW) call->send(call);
+        call->reject(call, LOCKSTEP_GRPC_NOT_FOUND, note_reject(note, (uint8_t[8192]){0}));
+        return 0;
+    }
+    if (note_says(note, "who")) {
+        call->write(call, reply,
+                    (size_t)(lockstep_wire_put_bytes(reply, 1, call->client, strlen(call->client)) - reply));
+        return 0;
+    }
     if (call->method == GET) return counter_get(total, note, call);
     if (call->method == FOLLOW) counter_follow(total, note, call);
     if (call->method == TALK || call->method == COUNT) counter_talk(note, call);

@@ -667,6 +667,9 @@ class CppStarters(Starters):
         self.machine("run notes.so notes.txt")
         self.check_nested_expectations()
 
+        forged = json.dumps({"text": "no\0\x1a\x03\x0a\x01x"})
+        self.assertTrue(self.machine("run notes.so", 0, f"Quote {forged}\n").endswith("refused (ABORTED): no\n"))
+
         # The order of a protobuf map differs between processes, unless the header sorts it.
         tags = ",".join(f'"{key}":"{{1..9}}"' for key in "abcdefgh")
         lines = f'@ann Put {{"key":"n/{{1..3}}","tags":{{{tags}}}}}\nGet {{"key":"n/{{1..3}}"}}\nList {{}}\n'

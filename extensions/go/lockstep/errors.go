@@ -21,6 +21,9 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
 )
 
 // ErrPending, when OnTimer, OnAnswer or OnFailure returns it, rolls the call back, and has it made again later.
@@ -65,6 +68,9 @@ func reject(err error, isMethod bool) C.int {
 			grpcCode, hasStatus = found.Code(), true
 		}
 		text = strings.Replace(text, carrier.Error(), found.Message(), 1)
+		if isMethod {
+			text = appendDetails(text, found.Proto().GetDetails())
+		}
 	}
 	C.go_reject(text)
 
@@ -77,6 +83,32 @@ func reject(err error, isMethod bool) C.int {
 		return C.int(grpcCode)
 	}
 	return 1
+}
+
+// appendDetails encodes a rejection as lockstep_rejection_write does.
+func appendDetails(text string, details []*anypb.Any) string {
+	if len(details) == 0 {
+		return text
+	}
+
+	text, _, _ = strings.Cut(text, "\x00")
+	encoded := []byte(text + "\x00\xff")
+	deterministic := proto.MarshalOptions{Deterministic: true}
+
+	for _, detail := range details {
+		// Status.WithDetails writes the entries of a map in a different order on each replica.
+		if message, err := detail.UnmarshalNew(); err == nil {
+			if value, err := deterministic.Marshal(message); err == nil {
+				detail.Value = value
+			}
+		}
+
+		if packed, err := deterministic.Marshal(detail); err == nil {
+			encoded = protowire.AppendTag(encoded, 3, protowire.BytesType)
+			encoded = protowire.AppendBytes(encoded, packed)
+		}
+	}
+	return string(encoded)
 }
 
 // abort is the value of a panic that is no bug, and rejects the call like a returned error.

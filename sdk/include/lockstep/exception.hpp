@@ -22,6 +22,7 @@ struct Error : std::runtime_error {
     Error(int its_code, const std::string &why) : std::runtime_error(why), code(its_code) {}
 
     int code;
+    std::string with_details; /* what a method answers instead of the text, if not empty; see lockstep::rejection() */
 };
 
 namespace detail
@@ -46,7 +47,11 @@ inline int catch_exceptions(lockstep_state *state, int (*function)(void *argumen
                                               : function(argument);
     } catch (const Error &error) {
         if (error.code == LOCKSTEP_FAULTED) return lockstep_fault(state, lockstep_text(error.what()));
-        return lockstep_reject(state, error.code, error.what());
+        if (error.with_details.empty() || state->command->kind != LOCKSTEP_CALL)
+            return lockstep_reject(state, error.code, error.what());
+
+        state->calls->reject(state, {error.with_details.data(), error.with_details.size()});
+        return error.code;
     } catch (const std::bad_array_new_length &) {
         return fail_with_exception(state, ""); /* a bad_alloc that does not depend on the free memory */
     } catch (const std::bad_alloc &) {

@@ -28,6 +28,7 @@
 #define LOCKSTEP_SERVICE_H
 
 #include "lockstep/state.h"
+#include "lockstep/wire.h"
 
 #ifdef __cplusplus
 extern "C" {
@@ -37,6 +38,7 @@ enum {
     LOCKSTEP_METHODS_MAX = 256,
     LOCKSTEP_METHOD_PATH_BYTES_MAX = 128,
     LOCKSTEP_UNSERVED_MAX = 16,
+    LOCKSTEP_DETAILS_BYTES_MAX = 1024, /* of a rejection's encoded details, with their type URLs */
     LOCKSTEP_DESCRIPTORS_BYTES_MAX = 1 << 20,
     LOCKSTEP_CURSOR_BYTES_MAX = 1 << 20,
     LOCKSTEP_STEP_BYTES_MAX = 256 << 20,    /* of all responses of a step */
@@ -69,6 +71,63 @@ enum lockstep_grpc_status {
 static inline int lockstep_status_with_code(enum lockstep_grpc_status status, uint16_t code)
 {
     return 1 << 24 | code << 8 | (int)status;
+}
+
+/* A message that describes a rejection to a program. A gRPC client gets it in the trailer `grpc-status-details-bin`, as
+ * one of the details of a google.rpc.Status. Details beyond LOCKSTEP_DETAILS_BYTES_MAX are left out. */
+struct lockstep_detail {
+    const char *type;              /* the full name, such as "google.rpc.ErrorInfo" */
+    struct lockstep_bytes message; /* encoded; in a command, to the same bytes on every replica */
+};
+
+/* A rejection with details is its text, this mark, and the field 3 of a google.rpc.Status. The mark is not UTF-8, so a
+ * string that the text quotes cannot forge it. */
+#define LOCKSTEP_DETAILS_MARK "\0\xff"
+
+/* Encode a rejection, and return its size. If `to` is NULL, only return the size. A plain state machine passes the result
+ * to answer() in place of the text, or to reject() of struct lockstep_call. */
+static inline size_t lockstep_rejection_write(void *to, const char *why, const struct lockstep_detail *details,
+                                              size_t count)
+{
+    static const char prefix[] = "type.googleapis.com/";
+    const size_t why_bytes = strlen(why), prefix_bytes = sizeof prefix - 1;
+    const size_t mark_bytes = count > 0 ? sizeof LOCKSTEP_DETAILS_MARK - 1 : 0;
+    size_t bytes = why_bytes + mark_bytes;
+
+    if (to != NULL) {
+        memcpy(to, why, why_bytes);
+        memcpy((uint8_t *)to + why_bytes, LOCKSTEP_DETAILS_MARK, mark_bytes);
+    }
+
+    for (size_t i = 0; i < count; i++) {
+        const struct lockstep_bytes message = details[i].message;
+        const size_t type_bytes = strlen(details[i].type), url_bytes = prefix_bytes + type_bytes;
+        const size_t any_bytes = lockstep_wire_bytes_bytes(url_bytes) + lockstep_wire_bytes_bytes(message.count);
+
+        if (to != NULL) {
+            uint8_t *any = lockstep_wire_put_head((uint8_t *)to + bytes, 3, any_bytes);
+            uint8_t *url = lockstep_wire_put_head(any, 1, url_bytes);
+            memcpy(url, prefix, prefix_bytes);
+            memcpy(url + prefix_bytes, details[i].type, type_bytes);
+            (void)lockstep_wire_put_bytes(url + url_bytes, 2, message.at, message.count);
+        }
+        bytes += lockstep_wire_bytes_bytes(any_bytes);
+    }
+    return bytes;
+}
+
+/* Like lockstep_reject(), with details. Outside a method, such as in a timer, they are left out. */
+static inline int lockstep_reject_with_details(struct lockstep_state *state, int status, const char *why,
+                                               const struct lockstep_detail *details, size_t count)
+{
+    if (state->command->kind != LOCKSTEP_CALL) return lockstep_reject(state, status, why);
+
+    void *encoded = lockstep_scratch(state, lockstep_rejection_write(NULL, why, details, count));
+    if (encoded == NULL) return status;
+
+    const struct lockstep_bytes rejection = {encoded, lockstep_rejection_write(encoded, why, details, count)};
+    state->calls->reject(state, rejection);
+    return status;
 }
 
 enum lockstep_method_kind {
@@ -158,6 +217,10 @@ struct lockstep_call {
      * not change, or else call fail(). Call announce() before resume(), and never call send(). A wrong size ends the
      * call with INTERNAL, and a size above LOCKSTEP_RESPONSE_BYTES_MAX with RESOURCE_EXHAUSTED. */
     void (*announce)(struct lockstep_call *call, uint64_t rest_bytes);
+
+    /* Like fail(), with the result of lockstep_rejection_write(). Check LOCKSTEP_HAS(call, reject), because lockstep 0.6
+     * lacks this member. */
+    void (*reject)(struct lockstep_call *call, int32_t status, struct lockstep_bytes rejection);
 };
 
 /* --- for a managed state machine's query with several steps --- */

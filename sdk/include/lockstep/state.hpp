@@ -174,7 +174,41 @@ std::string serialize_for_client(const M &message)
     return encoded;
 }
 
+struct EncodedDetail {
+    std::string type, message;
+};
+
+/* This does not check the message, because an exception would crash a plain state machine. */
+template <Message M>
+EncodedDetail encode_detail(const M &message)
+{
+    return {std::string(message.GetTypeName()), encode(message)};
+}
+
+inline std::string encode_rejection(std::string_view why, std::initializer_list<EncodedDetail> encoded)
+{
+    const std::string text(why);
+    std::vector<lockstep_detail> details;
+    for (const EncodedDetail &detail : encoded)
+        details.push_back({detail.type.c_str(), {detail.message.data(), detail.message.size()}});
+
+    std::string rejection(lockstep_rejection_write(nullptr, text.c_str(), details.data(), details.size()), '\0');
+    lockstep_rejection_write(rejection.data(), text.c_str(), details.data(), details.size());
+    return rejection;
+}
+
 } // namespace detail
+
+/* An Error with details, which are messages such as google::rpc::ErrorInfo. struct lockstep_detail describes them.
+ *     throw lockstep::rejection(LOCKSTEP_GRPC_NOT_FOUND, "no such order", info); */
+template <Message... Details>
+Error rejection(int code, std::string_view why, const Details &...details)
+{
+    Error error(code, std::string(why));
+    error.with_details = detail::encode_rejection(
+        why, {detail::EncodedDetail{std::string(details.GetTypeName()), detail::serialize_for_client(details)}...});
+    return error;
+}
 
 /* Serialize a message with its map fields in key order, which SerializeAsString() does not do. Equal messages then
  * have equal bytes on all replicas, as long as those have the same release of protobuf.
@@ -456,6 +490,14 @@ public:
         return code;
     }
 
+    /* The same with details, as in lockstep::rejection(). Outside a method, they are left out. */
+    template <Message First, Message... Others>
+    int reject(int code, std::string_view why, const First &first, const Others &...others) const
+    {
+        if (state_->command->kind != LOCKSTEP_CALL) return reject(code, why);
+        return reject(code, rejection(code, why, first, others...).with_details);
+    }
+
     /* Emit an event for watchers and streams. */
     void emit(std::string_view name, const Value &data = "") const { lockstep_emit(state_, bytes(name), data.bytes()); }
 
@@ -615,6 +657,24 @@ void reply(lockstep_call *call, const M &response)
 inline void reject(lockstep_replies *replies, int code, std::string_view why)
 {
     replies->answer(replies, LOCKSTEP_REJECT, code, why.data(), why.size());
+}
+
+/* Reject a method's command in apply(), or a query in serve(), with details as in lockstep::rejection(). */
+template <Message First, Message... Others>
+void reject(lockstep_replies *replies, int code, std::string_view why, const First &first, const Others &...others)
+{
+    reject(replies, code,
+           detail::encode_rejection(why, {detail::encode_detail(first), detail::encode_detail(others)...}));
+}
+
+template <Message... Details>
+void reject(lockstep_call *call, int code, std::string_view why, const Details &...details)
+{
+    const std::string encoded = detail::encode_rejection(why, {detail::encode_detail(details)...});
+    if (LOCKSTEP_HAS(call, reject))
+        call->reject(call, code, bytes(encoded));
+    else
+        call->fail(call, code, encoded.c_str());
 }
 
 } // namespace lockstep

@@ -179,7 +179,7 @@ static void call_update_label(const struct call *call)
 void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
                       size_t pair_count)
 {
-    struct grpc_pair trailers[GRPC_PAIRS_MAX];
+    struct grpc_pair trailers[GRPC_TRAILERS_MAX];
     size_t count = 0;
 
     /* The trailer "not-appended" describes only the last attempt, so drop that trailer if an earlier attempt may
@@ -193,7 +193,7 @@ void call_finish_with(struct call *call, enum grpc_status status, const char *me
     const uint64_t time_ms =
         call->key_date_ms != 0 ? node_key_time_ms(call_api(call)->node, call->key_date_ms, status == GRPC_OUT_OF_RANGE)
                                : 0;
-    if (time_ms != 0 && count < GRPC_PAIRS_MAX) {
+    if (time_ms != 0 && count < GRPC_TRAILERS_MAX) {
         snprintf(time, sizeof time, "%" PRIu64, time_ms);
         trailers[count++] = (struct grpc_pair){slice_of("lockstep-time"), slice_of(time)};
     }

@@ -95,7 +95,7 @@ static void batched_call_finish(const struct call *call, enum grpc_status status
 {
     struct call *carrier = call->batched->carrier;
     struct call_batch *batch = carrier->call_batch;
-    struct pb_trailer trailers[GRPC_PAIRS_MAX + 1];
+    struct pb_trailer trailers[GRPC_TRAILERS_MAX + 1];
     size_t count = 0;
 
     for (; count < pair_count; count++) trailers[count] = (struct pb_trailer){pairs[count].name, pairs[count].value};

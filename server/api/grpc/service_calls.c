@@ -27,6 +27,7 @@
 
 #include "base/text.h"
 #include "server/api/grpc/handlers.h"
+#include "server/api/grpc/status_details.h"
 #include "statemachine/rejection.h"
 #include "statemachine/runner/step.h"
 
@@ -115,7 +116,7 @@ static void service_call_conclude(struct call *call, enum grpc_status status, co
                                   const struct grpc_pair *own, size_t own_count)
 {
     const struct service_call *service_call = call->service_call;
-    struct grpc_pair pairs[GRPC_PAIRS_MAX];
+    struct grpc_pair pairs[GRPC_TRAILERS_MAX];
     char position[24];
     size_t count = 0;
 
@@ -148,8 +149,10 @@ static void service_call_succeed(struct service_call *service_call)
 }
 
 /* End the call with the state machine's own error code and message. */
-static void service_call_refuse(struct call *call, int32_t returned, struct lockstep_bytes why)
+static void service_call_refuse(struct call *call, int32_t returned, struct lockstep_bytes bytes)
 {
+    const struct rejection_body body = rejection_body_of(bytes);
+    const struct lockstep_bytes why = body.text;
     const struct rejection rejection = rejection_of(returned);
     const int32_t code = rejection.status;
     const bool is_repeated = call->service_call->is_repeated;
@@ -173,9 +176,13 @@ static void service_call_refuse(struct call *call, int32_t returned, struct lock
     char own_code[8];
     snprintf(own_code, sizeof own_code, "%" PRIu16, rejection.code);
 
-    struct grpc_pair pairs[2] = {{slice_of("lockstep-outcome"), slice_of("refused")}};
+    struct grpc_pair pairs[3] = {{slice_of("lockstep-outcome"), slice_of("refused")}};
     size_t count = 1;
     if (rejection.has_code) pairs[count++] = (struct grpc_pair){slice_of("lockstep-code"), slice_of(own_code)};
+
+    char details[STATUS_DETAILS_BYTES_MAX];
+    if (body.details.count > 0 && !call_is_http(call))
+        pairs[count++] = status_details_write(status, text, body.details, details);
     service_call_conclude(call, status, text, pairs, count);
 }
 

@@ -54,6 +54,22 @@ int Get(lockstep::State state, const Note &request)
     return state.reject(LOCKSTEP_GRPC_NOT_FOUND, "no such note");
 }
 
+// Rejects with the request as a detail, in the way that its key names.
+int Reject(lockstep::State state, const Note &note)
+{
+    if (note.key() == "throw") throw lockstep::rejection(LOCKSTEP_GRPC_ABORTED, "thrown", note);
+    if (note.key() != "c") return state.reject(LOCKSTEP_GRPC_ABORTED, "returned", note, Count());
+
+    const lockstep_detail detail = {"notes.v1.Count", lockstep_text("\x08\x07")};
+    return lockstep_reject_with_details(state, LOCKSTEP_GRPC_ABORTED, "from C", &detail, 1);
+}
+
+// Quotes a text, which cannot forge a detail.
+int Quote(lockstep::State state, const Note &note)
+{
+    return state.reject(LOCKSTEP_GRPC_ABORTED, note.text());
+}
+
 // Lists up to three notes. The prefix is a temporary, which the range must outlive.
 int List(lockstep::State state, const ListRequest &request)
 {
@@ -106,12 +122,23 @@ int SumResumed(lockstep::State state, const Count &)
     return lockstep::handler<Sum>(state, lockstep_text("\xff"));
 }
 
+// The functions for plain state machines must compile too.
+[[maybe_unused]] void RejectPlainly(lockstep_replies *replies, lockstep_call *call)
+{
+    lockstep::reject(replies, LOCKSTEP_GRPC_ABORTED, "no", Note(), Count());
+    lockstep::reject(call, LOCKSTEP_GRPC_ABORTED, "no", Note());
+    lockstep::reject(call, LOCKSTEP_GRPC_ABORTED, "no");
+}
+
 constexpr lockstep_method methods[] = {
     lockstep::command<Put>("/notes.v1.Notes/Put"),
     lockstep::command<PutText>("/notes.v1.Notes/PutText"),
     lockstep::command<PutCount>("/notes.v1.Notes/PutCount"),
     lockstep::command<Keep>("/notes.v1.Notes/Keep"),
     lockstep::query<Get>("/notes.v1.Notes/Get"),
+    lockstep::command<Reject>("/notes.v1.Notes/Reject"),
+    lockstep::query<Reject>("/notes.v1.Notes/RejectQuery"),
+    lockstep::query<Quote>("/notes.v1.Notes/Quote"),
     lockstep::query<List>("/notes.v1.Notes/List"),
     lockstep::query<Second>("/notes.v1.Notes/Second"),
     lockstep::query<Sum>("/notes.v1.Notes/Sum"),

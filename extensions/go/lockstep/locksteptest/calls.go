@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/known/anypb"
 )
 
 // Higher codes are the runtime's, for a panic or an exceeded limit.
@@ -21,18 +22,38 @@ type Error struct {
 	Code    codes.Code // Unknown, unless a method was called
 	OwnCode int        // the handler's own code, or 0
 	Message string
+
+	withDetails *status.Status // nil if there are none
 }
 
 func (e *Error) Error() string { return fmt.Sprintf("%v: %s", e.Code, e.Message) }
 
-// GRPCStatus returns the status that a gRPC client would get.
-func (e *Error) GRPCStatus() *status.Status { return status.New(e.Code, e.Message) }
+// GRPCStatus returns the status that a gRPC client would get, with its details.
+func (e *Error) GRPCStatus() *status.Status {
+	if e.withDetails != nil {
+		return e.withDetails
+	}
+	return status.New(e.Code, e.Message)
+}
 
 func errorOf(result message) error {
 	if result.Code == 0 {
 		return nil
 	}
-	return &Error{codes.Code(result.Code), result.OwnCode, string(either(result.Reply, result.ReplyBase64))}
+
+	text := string(either(result.Reply, result.ReplyBase64))
+	err := &Error{Code: codes.Code(result.Code), OwnCode: result.OwnCode, Message: text}
+	if len(result.Details) == 0 {
+		return err
+	}
+
+	whole := err.GRPCStatus().Proto()
+	for _, detail := range result.Details {
+		packed := &anypb.Any{TypeUrl: "type.googleapis.com/" + detail.Type, Value: detail.bytes()}
+		whole.Details = append(whole.Details, packed)
+	}
+	err.withDetails = status.FromProto(whole)
+	return err
 }
 
 // Call calls a command or a query. The method is "Deposit", "Bank/Deposit" or "/bank.v1.Bank/Deposit". An error is an
@@ -93,7 +114,7 @@ func (m *Machine) Query(query []byte) ([]byte, error) {
 func replyOf(result message) ([]byte, error) {
 	reply := either(result.Reply, result.ReplyBase64)
 	if result.Code != 0 {
-		return nil, &Error{codes.Unknown, result.Code, string(reply)}
+		return nil, &Error{Code: codes.Unknown, OwnCode: result.Code, Message: string(reply)}
 	}
 	return reply, nil
 }

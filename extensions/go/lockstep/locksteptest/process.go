@@ -107,6 +107,10 @@ type message struct {
 	Responses       []encodedData `json:"encoded_responses"`
 	StreamContinues bool          `json:"stream_continues"`
 
+	Details []struct {
+		Type string
+		encodedData
+	}
 	Events []struct {
 		Name, Content string
 		NameBase64    []byte `json:"name_base64"`

@@ -126,6 +126,15 @@ class Calls(Case):
             = false
         """)
 
+    def test_a_method_rejects_with_details_whose_maps_are_sorted(self):
+        rejection = """
+            Fail {"text":"details"}
+            = refused (ABORTED): while looking: it has details
+            = detail exercise.v1.User % 32 05 0a 01 61 10 01 32 05 0a 01 62 10 02 32 05 0a 01 63 10 03
+            = detail exercise.v1.Text %
+        """
+        self.run_script(rejection * 20, "fail details\n= refused (code 10): while looking: it has details\n")
+
     def test_a_panic_rolls_back_and_has_source_lines_but_no_addresses(self):
         texts = {
             "nil": f"nil pointer dereference\n    at main.misbehave ({place_of('of the dereference')})",

@@ -68,7 +68,10 @@ func fail(tx *lockstep.Tx, how *pb.Text) (*emptypb.Empty, error) {
 
 func errorOf(kind string) error {
 	notFound := status.Error(codes.NotFound, "it is missing")
+	scores := &pb.User{Scores: map[string]int32{"a": 1, "b": 2, "c": 3}}
+	detailed, _ := status.New(codes.Aborted, "it has details").WithDetails(scores, &pb.Text{})
 	return map[string]error{
+		"details": fmt.Errorf("while looking: %w", detailed.Err()),
 		"status":  notFound,
 		"wrapped": fmt.Errorf("while looking: %w", notFound),
 		"plain":   errors.New("it is broken"),
