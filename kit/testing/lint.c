@@ -31,6 +31,7 @@ enum hazard {
     HAZARD_PACKED,
     HAZARD_STATICS,
     HAZARD_UNSERVED,
+    HAZARD_CLIENT_STREAM,
     HAZARDS
 };
 
@@ -76,6 +77,9 @@ static const struct {
                         "make them const, or a part of the state", ""},
     [HAZARD_UNSERVED] = {"unserved", false, "lacks methods of its .proto file",
                          "add them to the table, or their clients get UNIMPLEMENTED", ""},
+    [HAZARD_CLIENT_STREAM] = {"stream", false,
+                              "has a command with a client stream, which answers only for its last message",
+                              "each message is a command of its own, so stream the responses too, or send a list", ""},
 };
 static_assert(sizeof hazards / sizeof hazards[0] == HAZARDS, "each hazard has a row");
 
@@ -325,12 +329,22 @@ void lint_plugin(const struct plugin_file *plugin, struct lint_result *ret)
     lint_collect_hazards(&lint, ret);
 }
 
+/* Other gRPC servers answer such a call with a summary of all its messages. */
+static void lint_add_client_streams(struct lint *lint, const struct service_table *service)
+{
+    for (const struct service_method *method = service->methods; method < service->methods + service->method_count;
+         method++)
+        if (method->kind == LOCKSTEP_METHOD_COMMAND && method->streams_requests && !method->streams_responses)
+            lint_add_symbol(lint, HAZARD_CLIENT_STREAM, strrchr(method->path, '/') + 1);
+}
+
 void lint_machine(const struct machine_under_test *machine, const char *allowed, struct lint_result *ret)
 {
     struct lint lint = lint_file(&machine->file, &machine->info.linkage, allowed);
     if (machine->service != NULL) {
         if (machine->transcoder == NULL) lint_add(&lint, HAZARD_DESCRIPTORS, machine->transcoder_failure);
         service_table_list_unserved(machine->service, lint.symbols[HAZARD_UNSERVED], sizeof lint.symbols[0]);
+        lint_add_client_streams(&lint, machine->service);
     }
     lint_collect_hazards(&lint, ret);
 

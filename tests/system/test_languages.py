@@ -338,7 +338,7 @@ class Crate(LanguageCase):
         ]
         self.converse("counter.so", script)
         self.assertNotIn("wait", self.machine("run counter.so", 'Talk {"text":"xy"}\n'))
-        self.assertEqual(self.diagnostics("counter.so"), {"rust": "note"})
+        self.assertEqual(self.diagnostics("counter.so"), {"rust": "note", "stream": "warning"})
         self.machine("test counter.so - --rounds 1", "".join(f"{line}\n" for line, _ in script))
 
     def test_each_method_has_its_kind(self):
