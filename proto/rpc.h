@@ -40,6 +40,9 @@ enum { PERMISSIONS_ALL = 2 * PERMISSION_SHARD - 1 };
  * newline follow. */
 #define RPC_WORKS_FOR "lockstep-for "
 
+/* The metadata in which a proxy names the caller of a call (F19). */
+#define RPC_CALLER "lockstep-caller"
+
 /* X(name, handler, path, permission, flags). A file of server/api defines the handler: `const struct method
  * method_...`. If a row has several permissions, any of them opens the call. */
 #define RPCS(X)                                                                                                        \

@@ -1037,6 +1037,7 @@ static void permissions_visit(const struct access *access, server_value_visitor 
         char key[128];
         char permissions[128 + ACCESS_LIMITED_MAX * ACCESS_LIMITED_BYTES] = "";
 
+        if (access->rows[i].is_proxy) text_append(permissions, sizeof permissions, ACCESS_PROXY);
         for (unsigned permission = 1; permission <= PERMISSIONS_ALL; permission *= 2)
             if ((access->rows[i].permissions & permission) != 0)
                 text_append(permissions, sizeof permissions, "%s%s", permissions[0] != 0 ? "," : "",

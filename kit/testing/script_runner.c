@@ -161,6 +161,16 @@ static bool line_translate(struct line *ret, char *why)
            reason_format(why, "only an operator may send this command; begin the line with !");
 }
 
+/* Whether a node could give this name to a command. */
+static bool line_client_is_valid(const char *client)
+{
+    if (!command_client_is_caller(client)) return text_is_name(client);
+
+    char proxy[COMMAND_CLIENT_BYTES_MAX] = {};
+    memcpy(proxy, client, strcspn(client, "/"));
+    return text_is_name(proxy) && command_client_is_valid(client, strlen(client) + 1);
+}
+
 /* Parse a line: an optional @CLIENT, a prefix that selects the kind, and a request in the syntax of the state
  * machine's programming model. Returns false after writing `why`. The caller closes the line in either case. */
 static bool line_parse(const struct machine_under_test *machine, const char *text, struct line *ret, char *why)
@@ -170,8 +180,8 @@ static bool line_parse(const struct machine_under_test *machine, const char *tex
     if (text[0] == '@') {
         const struct slice word = line_take_word(&text);
         if (word.size <= sizeof ret->client) memcpy(ret->client, word.data + 1, word.size - 1);
-        if (!text_is_name(ret->client))
-            return reason_format(why, "after @, write the name of a client; " TEXT_NAME_FORM);
+        if (!line_client_is_valid(ret->client))
+            return reason_format(why, "after @, write the name of a client, or PROXY/CALLER; " TEXT_NAME_FORM);
     }
 
     while (!line_take_mark(&text, line_marks[ret->kind])) ret->kind++;

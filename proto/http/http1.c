@@ -40,6 +40,7 @@ enum header {
     HEADER_KEY_MINUTES,
     HEADER_WAIT,
     HEADER_CLUSTER_ID,
+    HEADER_CALLER,
     HEADER_TIMEOUT,
     HEADER_LAST_EVENT_ID,
     HEADERS
@@ -63,6 +64,7 @@ static const struct {
     [HEADER_KEY_MINUTES] = {"lockstep-key-minutes", {"1", "60"}, 400, "Lockstep-Key-Minutes may be 1 or 60"},
     [HEADER_WAIT] = {"lockstep-wait", {"yes", "no"}, 400, "Lockstep-Wait may be yes or no"},
     [HEADER_CLUSTER_ID] = {.name = "lockstep-cluster-id"},
+    [HEADER_CALLER] = {.name = "lockstep-caller"},
     [HEADER_TIMEOUT] = {.name = "grpc-timeout"},
     [HEADER_LAST_EVENT_ID] = {.name = "last-event-id"},
 };
@@ -273,6 +275,7 @@ static int http1_on_head(llhttp_t *parser)
         .grpc_timeout = http1_value(message, HEADER_TIMEOUT),
         .last_event_id = http1_value(message, HEADER_LAST_EVENT_ID),
         .cluster_id = http1_value(message, HEADER_CLUSTER_ID),
+        .caller = http1_value(message, HEADER_CALLER),
         .traceparent = message->traceparent,
         .has_origin = message->values[HEADER_ORIGIN].data != NULL,
         .refuses_to_wait = http1_word_equals(message->values[HEADER_WAIT], "no"),

@@ -44,7 +44,7 @@ struct http1_request {
     const uint8_t *body; /* without the framing of chunks; never NULL */
     size_t body_bytes;
     /* The values of these headers. `at` is NULL without the header. */
-    struct slice idempotency_key, grpc_timeout, last_event_id, cluster_id, traceparent;
+    struct slice idempotency_key, grpc_timeout, last_event_id, cluster_id, caller, traceparent;
     bool has_origin;      /* a web page has caused the request */
     bool refuses_to_wait; /* the header Lockstep-Wait is "no" */
     bool key_is_brief;    /* the header Lockstep-Key-Minutes is "1" */

@@ -182,6 +182,14 @@ static inline const uint8_t *command_shared_key(const struct command_view *comma
  * spaces. */
 bool command_client_is_valid(const void *client, size_t client_bytes);
 
+/* Whether a name is PROXY/CALLER. No certificate's name has a slash. A caller has none either, so that one caller's name
+ * and a slash are never a prefix of another's. */
+static inline bool command_client_is_caller(const char *client)
+{
+    const char *slash = strchr(client, '/');
+    return slash != NULL && slash[1] != 0 && strchr(slash + 1, '/') == NULL;
+}
+
 /* Complete an entry whose body is already in place, following the header. The function sets magic and both
  * checksums and writes the header; the caller has set all other fields. A version of 0 becomes the oldest one. */
 void entry_seal(uint8_t *entry, struct entry_header *header);

@@ -25,6 +25,7 @@ lib_api = static_library(
   'api',
   'api.c',
   'calls/call.c',
+  'calls/callers.c',
   'calls/errors.c',
   'calls/failures.c',
   'calls/forward.c',

@@ -8,7 +8,8 @@
  * An id depends on the client's name. A dated key whose random part is too long to repeat by chance counts for all
  * clients instead. From format level 700, its command also carries the "shared id": the id that the key has for a client
  * without a name. The key is stored under the shared id, and is looked up under both, because a copy from before that
- * level is stored under the first. A client without a name needs no second id. */
+ * level is stored under the first. A client without a name needs no second id. The keys of a proxy's caller
+ * are never shared. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_KEY_ID_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_KEY_ID_H
 

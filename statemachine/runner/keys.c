@@ -27,6 +27,7 @@
 #include "base/assert.h"
 #include "base/formats.h"
 #include "lockstep/errors.h"
+#include "proto/log/entry.h"
 #include "statemachine/runtime.h"
 
 #define KEYS_KEPT_NS LOCKSTEP_HOURS(1)
@@ -41,6 +42,9 @@ enum {
     TALLIES = 2 << TALLY_BITS,
     /* Dated keys that no client still retries fill at most this fraction of their queue, which keeps snapshots small. */
     DATED_SPARE_DIVISOR = 16,
+    /* From this level, callers of proxies cannot use the last quarter of the space for ordinary keys. */
+    KEYS_RESERVE_FORMAT_LEVEL = 700,
+    KEYS_RESERVE_DIVISOR = 4,
 };
 
 /* The state as bytes: this header, then the ordinary keys from the oldest on. Version 600 continues the header with a
@@ -159,10 +163,14 @@ static void keys_tally_add(struct keys *keys, uint32_t tag, int change)
     *keys_tally_of(keys, tag, 1) += (uint32_t)change;
 }
 
-static enum key_verdict keys_judge_share(const struct keys *keys, uint32_t tag)
+static enum key_verdict keys_judge_share(const struct keys *keys, uint32_t tag, const char *client)
 {
     const uint32_t held = MIN(*keys_tally_of(keys, tag, 0), *keys_tally_of(keys, tag, 1));
-    const uint32_t free_count = keys->ordinary.capacity - key_ring_count(&keys->ordinary) + keys->marks.evictable_count;
+    uint32_t free_count = keys->ordinary.capacity - key_ring_count(&keys->ordinary) + keys->marks.evictable_count;
+
+    /* A proxy can name any number of callers, whose shares together would leave nothing for the other clients. */
+    if (keys->format_level >= KEYS_RESERVE_FORMAT_LEVEL && command_client_is_caller(client))
+        free_count -= MIN(free_count, keys->ordinary.capacity / KEYS_RESERVE_DIVISOR);
     if (held >= free_count) return KEY_SHARE_USED;
 
     /* The share ends at (held + free_count) / 2. */
@@ -348,7 +356,7 @@ static enum key_verdict keys_admit_ordinary(struct keys *keys, const char *clien
 
     if (keys->retention_ns != 0) {
         keys->admitted_tag |= (uint32_t)XXH3_64bits(client, strlen(client)) & ~KEY_TAG_HAS_DATE;
-        verdict = keys_judge_share(keys, keys->admitted_tag);
+        verdict = keys_judge_share(keys, keys->admitted_tag, client);
     }
 
     if (verdict != KEY_SHARE_USED && is_crowded && may_evict) keys_evict_ordinary(keys, time_ns);

@@ -71,6 +71,7 @@ system_tests = {
   'fault': ['fault'],
   'formats': ['formats', 'Recent'],
   'forwarded_port': ['forwarded_port'],
+  'gateway': ['gateway'],
   'grpc': ['grpc', 'Conformance'],
   'grpc_without_quorum': ['grpc', 'WithoutQuorum'],
   'guarantees': ['guarantees'],

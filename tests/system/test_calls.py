@@ -4,9 +4,10 @@
 import json
 import pathlib
 import queue
+import time
 
 import grpc
-from google.protobuf import descriptor_pb2, message_factory
+from google.protobuf import any_pb2, descriptor_pb2, message_factory
 
 from harness import process, settings
 from harness.api import CALL_SECONDS, trailers
@@ -17,6 +18,31 @@ SUPPORT = settings.BUILD / "tests/support"
 FILES = descriptor_pb2.FileDescriptorSet.FromString((SUPPORT / "service_machine.pb").read_bytes()).file
 Note = message_factory.GetMessages(FILES)["test.v1.Note"]
 Status = grpc.StatusCode
+
+
+def rpc_status_class():
+    """google.rpc.Status, which Debian does not package for Python."""
+    field = descriptor_pb2.FieldDescriptorProto
+    fields = [
+        field(name="code", number=1, type=field.TYPE_INT32),
+        field(name="message", number=2, type=field.TYPE_STRING),
+        field(name="details", number=3, label=field.LABEL_REPEATED, type_name=".google.protobuf.Any"),
+    ]
+    any_file = descriptor_pb2.FileDescriptorProto.FromString(any_pb2.DESCRIPTOR.serialized_pb)
+    file = descriptor_pb2.FileDescriptorProto(name="status.proto", syntax="proto3", dependency=[any_file.name])
+    file.message_type.add(name="Status", field=fields)
+    return message_factory.GetMessages([any_file, file])["Status"]
+
+
+RpcStatus = rpc_status_class()
+
+
+def status_details(error):
+    """The texts of the notes in a rejection's details, after the checks that Python's grpc_status makes."""
+    status = RpcStatus.FromString(trailers(error)["grpc-status-details-bin"])
+    assert (status.code, status.message) == (error.code().value[0], error.details()), status
+    assert all(detail.type_url == "type.googleapis.com/test.v1.Note" for detail in status.details), status
+    return [Note.FromString(detail.value).text for detail in status.details]
 
 
 class Counter:
@@ -164,6 +190,57 @@ class Calls(CallsCase):
         self.fails(Status.NOT_FOUND, "nö", next, refused)
         self.assertEqual(call("Get").number, 1)
         self.assertEqual(next(totals).number, 1)  # the crashes have only paused this stream
+
+    def test_a_rejection_has_its_details(self):
+        self.begin()
+
+        def rejection(function, *arguments):
+            with self.assertRaises(grpc.RpcError) as caught:
+                function(*arguments)
+            return caught.exception
+
+        # The longer notes come with a text that is truncated. Both details take 1,024 bytes with the second size.
+        for size, expected in (3, ["", "xxx"]), (945, ["", "x" * 945]), (946, [""]), (2000, [""]):
+            for name in "Add", "Get":
+                self.assertEqual(status_details(rejection(self.counter.call, name, "details", size)), expected)
+            self.assertEqual(status_details(rejection(list, self.counter.follow(size, "details"))), expected)
+
+        # The repetition of a key from a fast clock has the most trailers.
+        key = f"lockstep-{int(time.time() + 600) * 1000}-a"
+        for _ in range(2):
+            error = rejection(self.counter.call, "Add", "details", 945, key)
+            self.assertEqual(status_details(error), ["", "x" * 945])
+        names = {f"lockstep-{name}" for name in ("outcome", "code", "repeated", "position", "durability", "time")}
+        self.assertLessEqual(names, trailers(error).keys())
+
+        command = ["curl", "-si", f"{self.node.client_endpoint}/add", "-d", '{"text":"details"}']
+        self.assertRegex(process.run(command)[1], r'(?s)^(?!.*details-bin).*"code":5,"message":"nö"}')
+
+    def test_the_kit_shows_details_names_callers_and_warns_about_a_client_stream(self):
+        def machine(verb, *flags, lines=""):
+            command = [settings.PROGRAM, "machine", verb, SUPPORT / "service_machine_1.so", *flags]
+            code, out, errors = process.run(command, stdin=lines.encode())
+            return code, out + errors
+
+        script = """@gw/auth0|ada Add {"text":"who"}
+            = {"text":"gw/auth0|ada"}
+            Get {"text":"details","number":1}
+            = refused (NOT_FOUND): nö
+            = detail test.v1.Note %
+            = detail test.v1.Note % 0a 01 78
+        """
+        code, output = machine("run", lines=script)
+        self.assertEqual(code, 0, output)
+
+        for name in "gw/", "/ada", "gw/a/b":
+            self.assertIn("after @, write", machine("run", lines=f"@{name} Get {{}}\n")[1])
+        for name in "Add", "Get":
+            code, output = machine("run", lines=f'{name} {{"text":"details","number":2000}}\n')
+            self.assertEqual((code, "exceed 1024 bytes" in output), (1, True), output)
+
+        code, output = machine("check", "-o", "json")
+        warnings = {found["name"]: found["symbols"] for found in json.loads(output)["diagnostics"]}
+        self.assertEqual((code, warnings["stream"]), (0, "AddAll"))
 
     def test_a_response_in_parts_may_exceed_a_step(self):
         self.begin(nodes=1)

@@ -146,6 +146,7 @@ static void call_release(struct call *call, enum grpc_status status)
     call_set_timer(call, UINT64_MAX);
     api->call_count--;
     if (!call->unary) call->connection->quota->used[QUOTA_STREAMS]--;
+    if (call->caller != nullptr) caller_end_call(call);
     call->connection->active_ns = api_now_ns(api);
     connection_touch(call->connection);
 

@@ -8,6 +8,7 @@
  * - A method is the table of callbacks that handles one kind of call.
  * - A work is the record of a request that was submitted to the node and is not answered yet.
  * - A carrier takes the place of the gRPC codec for a call that arrived over HTTP/1.1, or in a Batch.
+ * - A caller is somebody on whose behalf a proxy makes a call.
  *
  * Labels such as F5 and SV4 refer to the rules in server/api/README.md. */
 #ifndef LOCKSTEP_SERVER_API_CALLS_CALLS_H
@@ -31,6 +32,7 @@ struct work {
     struct call *call; /* NULL: the call has ended, and the outcome is dropped */
     /* The connection that asked; stays allocated until its requests in the node are finished. */
     struct connection *connection;
+    struct quota *caller;     /* a reference to the caller of a query or a command; NULL: there is none */
     struct batch *batch;      /* for WORK_BATCH */
     struct pacer_group *flow; /* counts the commands and their bytes; NULL: a query, or an urgent request */
     uintptr_t method;         /* of the first command, as in struct rehearsal */
@@ -79,6 +81,7 @@ struct call {
     struct batched_call *batched;       /* NULL: the call has come alone */
     const struct method *method;
     const char *path;
+    struct quota *caller; /* a reference to the caller that a proxy has named; NULL: the connection's client calls */
 
     enum permission permission;      /* any of these allows the call */
     unsigned unlimited_permissions;  /* cached, so that commands need no lookup in [access] */
@@ -171,6 +174,12 @@ struct call_carrier {
 static inline struct api *call_api(const struct call *call)
 {
     return call->connection->api;
+}
+
+/* The quota of whoever makes the call. The state machine gets its name. */
+static inline struct quota *call_quota(const struct call *call)
+{
+    return call->caller != nullptr ? call->caller : call->connection->quota;
 }
 
 static inline bool call_is_http(const struct call *call)
@@ -270,6 +279,26 @@ const struct grpc_pair *api_cluster_label(struct api *api);
 
 /* A text as a field of a response. protobuf-c only reads the text, but its structs have non-const pointers. */
 char *response_text(const char *text);
+
+/* callers.c */
+/* Whether a proxy's call of a method names a caller. */
+enum caller_rule : uint8_t { CALLER_FORBIDDEN, CALLER_OPTIONAL, CALLER_REQUIRED };
+
+/* Set first->caller from the metadata of a call that is about to begin (F19). Returns false after filling *ret if the
+ * call must be rejected. first->caller may be set even then, and the reference must be released. */
+bool caller_identify(struct call *first, const struct grpc_request *request, enum caller_rule rule,
+                     struct admission_denial *ret);
+
+/* Count a call that has begun for its caller, which must exist. Returns the limit that it exceeds, or QUOTA_NONE. */
+enum quota_kind caller_count_call(const struct call *call);
+
+/* Undo that when the call ends, and release the caller. */
+void caller_end_call(const struct call *call);
+
+/* Count the memory of a request that waits in the call, and stop counting it. Both accept a call without a caller.
+ * caller_hold() returns false, and counts nothing, if the caller has used up its share. */
+bool caller_hold(const struct call *call, size_t bytes);
+void caller_drop(const struct call *call, size_t bytes);
 
 /* work.c */
 /* Register a request to the node and count it for the connection; the commands of a WORK_BATCH are counted
@@ -406,6 +435,9 @@ void call_fail_full(struct call *call, const char *message);
 
 /* End the call because its client has reached this limit. Nothing was appended. */
 void call_fail_quota(struct call *call, enum quota_kind kind);
+
+/* The same for the quota of the call's client, or of its caller. */
+void call_fail_quota_of(struct call *call, const struct quota *quota, enum quota_kind kind);
 
 /* End the call with a provisional rejection: ask the client to send the same command again, with the same key. A call
  * with an idempotency key must end in this way, because another copy of its command may still be applied. */

@@ -333,13 +333,18 @@ void call_fail_provisionally(struct call *call, const struct reply *reply)
 
 void call_fail_quota(struct call *call, enum quota_kind kind)
 {
+    call_fail_quota_of(call, call->connection->quota, kind);
+}
+
+void call_fail_quota_of(struct call *call, const struct quota *quota, enum quota_kind kind)
+{
     char retry[16];
 
     /* Streams and sessions are long-lived, so an immediate retry would only hit the same limit again. */
     bool empties_slowly = kind == QUOTA_STREAMS || kind == QUOTA_SESSIONS;
     snprintf(retry, sizeof retry, "%u", empties_slowly ? 1000 : node_retry_after_ms(call->connection->api->node));
     const struct grpc_pair pairs[] = {{slice_of("lockstep-retry-after-ms"), slice_of(retry)}, call_not_appended};
-    call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, quota_refusal(call->connection, kind).text, pairs, 2);
+    call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, quota_refusal(call_api(call), quota, kind).text, pairs, 2);
 }
 
 const struct grpc_pair call_not_appended = {{"lockstep-outcome", 16}, {"not-appended", 12}};

@@ -26,7 +26,8 @@ static int admission_denial_keep(struct call *call, struct admission_denial deni
 /* Record that the client lacks the permission named `word`. Always returns EDENIED. */
 static int admission_deny_request(struct call *call, const char *word, const char *reason)
 {
-    return admission_denial_keep(call, admission_deny_named(call->connection, call->path, word, reason));
+    return admission_denial_keep(call,
+                                 admission_deny_named(call->connection, call_quota(call), call->path, word, reason));
 }
 
 /* Check the request's target against the client's limited permissions, such as "write:order" (F10). */
@@ -257,13 +258,20 @@ void admission_call_review(struct call *call, void *unused)
 {
     (void)unused;
     struct connection *connection = call->connection;
+    if (call->caller != nullptr && !admission_row(connection)->is_proxy) {
+        const struct admission_denial denial =
+            admission_deny_named(connection, call->caller, call->path, ACCESS_PROXY, "");
+        call_finish(call, denial.status, denial.text);
+        return;
+    }
+
     call->unlimited_permissions = admission_unlimited_permissions(connection);
     if (admission_permissions(connection) & call->permission) {
         if (call->method->review != NULL) call->method->review(call);
         return;
     }
 
-    const struct admission_denial denial = admission_deny(connection, call->path, call->permission);
+    const struct admission_denial denial = admission_deny(connection, call_quota(call), call->path, call->permission);
     call_finish(call, denial.status, denial.text);
 }
 

@@ -53,6 +53,9 @@ bool turn_is_needed(uint32_t kind)
 /* The flow of the call's method on its connection. If all flows are busy with other methods, the last one is shared. */
 static struct pacer_group *turn_find_flow(const struct call *call)
 {
+    /* A caller is one flow, whichever methods and connections it uses. */
+    if (call->caller != nullptr) return &call->caller->commands;
+
     struct connection *connection = call->connection;
     const uintptr_t method = call->counts != NULL ? (uintptr_t)call->counts : (uintptr_t)call->path;
     struct flow *stalest = NULL;

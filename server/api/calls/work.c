@@ -55,7 +55,11 @@ uint32_t work_try(struct call *call, enum work_kind kind, size_t bytes)
 
     /* A command that has had its turn is within the client's quota, and the pacer counts its bytes. */
     struct pacer_group *flow = kind == WORK_COMMAND ? call->flow : NULL;
-    if (flow == NULL && quota_reached(call->connection, kind == WORK_QUERY, bytes) != QUOTA_NONE) return WORK_NONE;
+    if (flow == NULL && quota_reached(api, call->connection->quota, kind == WORK_QUERY, bytes) != QUOTA_NONE)
+        return WORK_NONE;
+
+    const bool is_callers_query = call->caller != nullptr && kind == WORK_QUERY;
+    if (is_callers_query && quota_reached(api, call->caller, true, bytes) != QUOTA_NONE) return WORK_NONE;
 
     uint32_t work = work_take(api, kind, call);
     if (work == WORK_NONE) return WORK_NONE;
@@ -64,6 +68,12 @@ uint32_t work_try(struct call *call, enum work_kind kind, size_t bytes)
     w->flow = flow;
     w->bytes = kind == WORK_COMMAND && flow == NULL ? MAX(bytes, WORK_URGENT_BYTES_MIN) : bytes;
     if (flow == NULL) *work_bytes_used(w) += w->bytes;
+
+    w->caller = quota_retain(call->caller);
+    if (is_callers_query) {
+        w->caller->used[QUOTA_QUERIES]++;
+        w->caller->used[QUOTA_QUERY_BYTES] += w->bytes;
+    }
     return work;
 }
 
@@ -73,7 +83,7 @@ uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
     if (work != WORK_NONE) return work;
 
     /* Tell the client whether the limit was the client's own quota or the capacity of the node. */
-    enum quota_kind reached = quota_reached(call->connection, kind == WORK_QUERY, bytes);
+    enum quota_kind reached = quota_reached(call_api(call), call->connection->quota, kind == WORK_QUERY, bytes);
     if (reached != QUOTA_NONE)
         call_fail_quota(call, reached);
     else
@@ -95,6 +105,15 @@ bool work_await(struct call *call, uint32_t work, int rc)
     return true;
 }
 
+static void work_release_caller(struct api *api, const struct work *work)
+{
+    if (work->kind == WORK_QUERY) {
+        work->caller->used[QUOTA_QUERIES]--;
+        work->caller->used[QUOTA_QUERY_BYTES] -= work->bytes;
+    }
+    quota_release(api, work->caller);
+}
+
 void work_free(struct api *api, uint32_t work)
 {
     struct work *w = &api->works[work];
@@ -108,6 +127,8 @@ void work_free(struct api *api, uint32_t work)
     } else if (w->kind != WORK_BATCH) {
         w->connection->asked--;
     }
+
+    if (w->caller != nullptr) work_release_caller(api, w);
 
     /* This may free a closed connection, so the counters are updated first. */
     if (w->kind != WORK_BATCH) connection_answered(w->connection);

@@ -43,7 +43,8 @@ static void change_machine_deny(struct call *call, const struct machine_action *
         /* Redirect instead of denying: the client may have access to the leader's Unix socket. */
         call_fail(call, LOCKSTEP_ENOTLEADER, "the request");
     } else if (connection->tls != NULL) {
-        const struct admission_denial denial = admission_deny(connection, call->path, action->permission);
+        const struct admission_denial denial =
+            admission_deny(connection, connection->quota, call->path, action->permission);
         call_finish(call, denial.status, denial.text);
     } else {
         connection->api->counters.denied++;

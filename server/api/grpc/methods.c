@@ -233,7 +233,7 @@ static bool method_call_begin_to_wait(struct call *call)
 
     /* A waiting call is long-lived, and so counts as a stream. method_call_end() undoes this, even on failure. */
     if (connection_count_stream(connection)) return true;
-    method_call_give_up_at_limit(call, quota_refusal(connection, QUOTA_STREAMS).text);
+    method_call_give_up_at_limit(call, quota_refusal(connection->api, connection->quota, QUOTA_STREAMS).text);
     return false;
 }
 

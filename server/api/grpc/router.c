@@ -48,7 +48,15 @@ static enum id_match request_match_id(const struct api *api, const struct grpc_r
 /* Charge a new call to the client's quota. Returns false if the quota is exceeded, and the call has ended. */
 static bool call_admit(struct call *call)
 {
-    if (!call->unary && !connection_count_stream(call->connection)) {
+    /* Both counts come first, because the end of the call undoes both. */
+    const bool has_stream = call->unary || connection_count_stream(call->connection);
+    const enum quota_kind of_caller = call->caller != nullptr ? caller_count_call(call) : QUOTA_NONE;
+    if (of_caller != QUOTA_NONE) {
+        call_fail_quota_of(call, call->caller, of_caller);
+        return false;
+    }
+
+    if (!has_stream) {
         call_fail_quota(call, QUOTA_STREAMS);
         return false;
     }
@@ -71,7 +79,7 @@ static bool call_take_key(struct call *call, struct slice text)
         return false;
     }
 
-    const char *client = quota_name(call->connection->quota);
+    const char *client = quota_name(call_quota(call));
     call->key = key_id_of(client, text.data, text.size);
     call->shared_key = key_shared_id_of(client, text.data, text.size);
     call->key_date_ms = key_text_date_ms(text.data, text.size);
@@ -171,8 +179,18 @@ static bool call_check_cluster(const struct call *first, const struct grpc_reque
     return false;
 }
 
+/* Callers get only the state machine's services, and what a gRPC client needs to use them. Any other call would act under
+ * the proxy's name, so that callers could close each other's sessions, or would show the cluster's addresses. */
+static enum caller_rule method_caller_rule(const struct method *method)
+{
+    if (method == &method_service_call) return CALLER_REQUIRED;
+
+    const bool is_probe = method == &method_ping || method == &method_health_check || method == &method_health_watch;
+    return is_probe || method == &method_batch || method == &method_reflection ? CALLER_OPTIONAL : CALLER_FORBIDDEN;
+}
+
 /* Begin a call, or reject it and return NULL. */
-static struct call *call_begin_checked(const struct call *first, const struct grpc_request *request)
+static struct call *call_begin_checked(struct call *first, const struct grpc_request *request)
 {
     struct connection *connection = first->connection;
     if (first->method == NULL) {
@@ -181,10 +199,17 @@ static struct call *call_begin_checked(const struct call *first, const struct gr
     }
     if (request->pair_count > 0 && !call_check_cluster(first, request)) return NULL;
 
+    struct admission_denial denial;
+    const bool may_have_caller = request->pair_count > 0 || first->unlimited_permissions == 0;
+    if (may_have_caller && !caller_identify(first, request, method_caller_rule(first->method), &denial)) {
+        call_refuse(first, denial.status, denial.text, "");
+        return NULL;
+    }
+
     /* Check the permission before any message is read, so that unauthorized input is never parsed (F3). */
     if ((first->unlimited_permissions & first->permission) == 0 &&
         (admission_permissions(connection) & first->permission) == 0) {
-        const struct admission_denial denial = admission_deny(connection, first->path, first->permission);
+        denial = admission_deny(connection, call_quota(first), first->path, first->permission);
         call_refuse(first, denial.status, denial.text, "");
         return NULL;
     }
@@ -242,6 +267,7 @@ static void call_open_routed(struct connection *connection, struct grpc_call *gr
     if (batched != NULL && !call_check_batched(&first, &route)) return;
 
     struct call *call = call_begin_checked(&first, request);
+    if (call == NULL) quota_release(connection->api, first.caller);
     if (call == NULL || !call_admit(call) || !call_take_key(call, request->idempotency_key)) return;
 
     if (request->traceparent.size > 0) call_trace_begin(call, request->traceparent);

@@ -93,6 +93,11 @@ static bool service_call_is_unary(const struct service_call *service_call)
     return !service_call->streams_requests && !service_call->streams_responses;
 }
 
+static size_t service_call_message_bytes(const struct service_call *service_call, size_t request_bytes)
+{
+    return sizeof(struct service_call_message) + service_call->path_bytes + 1 + request_bytes;
+}
+
 /* Queue the call for service_calls_serve(). A call that is delayed for a retry stays delayed. */
 static void service_call_make_ready(struct service_call *service_call)
 {
@@ -170,8 +175,7 @@ static void service_call_refuse(struct call *call, int32_t returned, struct lock
         snprintf(number, sizeof number, "code %" PRId32 ": ", code);
 
     text_format(text, sizeof text, "%s%s%.*s", is_repeated ? CALL_REPEATED_REFUSAL : "", number,
-                (int)text_utf8_truncate(why.at, why.count, GRPC_STATUS_MESSAGE_BYTES_MAX),
-                why.count > 0 ? (const char *)why.at : "");
+                (int)text_utf8_truncate(why.at, why.count, GRPC_STATUS_MESSAGE_BYTES_MAX), (const char *)why.at);
 
     char own_code[8];
     snprintf(own_code, sizeof own_code, "%" PRIu16, rejection.code);
@@ -203,6 +207,16 @@ static void service_call_fail(struct service_call *service_call, const struct re
 
     call->has_met_limit = reported.error == LOCKSTEP_EFULL;
 
+    /* Tell a caller if the limit was its own. */
+    const bool is_unary_query = service_call->kind != LOCKSTEP_METHOD_COMMAND && call->unary;
+    if (call->has_met_limit && call->caller != nullptr && is_unary_query) {
+        const enum quota_kind reached = quota_reached(call_api(call), call->caller, true, 1);
+        if (reached != QUOTA_NONE) {
+            call_fail_quota_of(call, call->caller, reached);
+            return;
+        }
+    }
+
     /* Generated clients reconnect and resume only after UNAVAILABLE. An overload needs its time to back off. */
     bool is_streams_end = service_call->streams_responses && !call->is_overloaded &&
                           (reported.error == LOCKSTEP_EFULL || reported.error == LOCKSTEP_ETIMEDOUT);
@@ -218,9 +232,9 @@ static void service_call_fail_pipeline(struct call *call)
                 "the leader could not answer a command; call again. Any unanswered message may have been applied");
 }
 
-/* End a call because a new message exceeds the client's memory quota. If an earlier command may be in the log, the
+/* End a call because a new message exceeds the memory of this quota. If an earlier command may be in the log, the
  * error must not claim that nothing was appended (SV10). */
-static void service_call_fail_memory(struct service_call *service_call)
+static void service_call_fail_memory(struct service_call *service_call, const struct quota *quota)
 {
     struct call *call = service_call->call;
     call->has_met_limit = true;
@@ -229,7 +243,7 @@ static void service_call_fail_memory(struct service_call *service_call)
                     "this client has used up its memory in the node; send less at a time. Any unanswered message may "
                     "have been applied");
     else
-        call_fail_quota(call, QUOTA_MEMORY);
+        call_fail_quota_of(call, quota, QUOTA_MEMORY);
 }
 
 /* End the call, and name the malformed field (SV25). */
@@ -284,7 +298,7 @@ static int service_call_propose(struct service_call *service_call, const struct 
                                          .shared_key = call->shared_key,
                                          .kind = COMMAND_CALL,
                                          .is_traced = call->key.seq == 0 && !service_call->is_pipelined,
-                                         .client = quota_name(call->connection->quota),
+                                         .client = quota_name(call_quota(call)),
                                          .timeout_ns = call->unary ? call_left_ns(call, 0) : 0,
                                          .payload = message->bytes,
                                          .payload_bytes =
@@ -373,8 +387,8 @@ static int service_call_ask_step(struct service_call *service_call, const struct
         consistency = NODE_LOCAL;
 
     const struct node_query query = {.kind = COMMAND_CALL,
-                                     .client = quota_name(call->connection->quota),
-                                     .caller = call->connection->quota->caller,
+                                     .client = quota_name(call_quota(call)),
+                                     .caller = call_quota(call)->caller,
                                      .consistency = consistency,
                                      .min_index = service_call->index,
                                      .max_staleness_ns = (uint64_t)SERVICE_CALL_STALENESS_MS * API_MS,
@@ -505,6 +519,7 @@ static void service_call_drop_message(struct service_call *service_call)
 
     STAILQ_REMOVE_HEAD(&service_call->messages, link);
     if (message->work != WORK_NONE) work_abandon(service_call_api(service_call), message->work);
+    caller_drop(service_call->call, service_call_message_bytes(service_call, message->request_bytes));
     pool_give(&service_call->call->connection->budget, message);
 }
 
@@ -750,12 +765,18 @@ void service_call_open(struct call *call, struct slice path, const struct servic
 static void service_call_receive_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct service_call *service_call = call->service_call;
-    size_t message_bytes = sizeof(struct service_call_message) + service_call->path_bytes + 1 + n;
+    const size_t message_bytes = service_call_message_bytes(service_call, n);
+    if (!caller_hold(call, message_bytes)) {
+        service_call_fail_memory(service_call, call->caller);
+        return;
+    }
+
     struct service_call_message *message = NULL;
     if (connection_has_memory(call->connection, message_bytes))
         message = pool_take(&call->connection->budget, message_bytes);
     if (message == NULL) {
-        service_call_fail_memory(service_call);
+        caller_drop(call, message_bytes);
+        service_call_fail_memory(service_call, call->connection->quota);
         return;
     }
 

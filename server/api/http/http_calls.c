@@ -36,6 +36,7 @@ static void http_call_free(struct http_call *http_call)
     http_call->connection->http_call = NULL;
     grpc_outbox_close(&http_call->responses);
     json_descriptors_release(http_call->job.method.descriptors);
+    quota_release(http_call->connection->api, http_call->caller);
     pool_give(budget, http_call->job.input);
     pool_give(budget, http_call);
 }
@@ -479,12 +480,17 @@ static const struct call_carrier http_carrier = {http_call_send, http_call_is_fu
 struct call *http_call_call_open(struct http_call *http_call, const struct http1_request *http, const char *path)
 {
     struct connection *connection = http_call->connection;
-    const struct grpc_pair cluster = {slice_of("lockstep-cluster-id"), http->cluster_id};
+    struct grpc_pair pairs[2];
+    size_t count = 0;
+    if (http->cluster_id.data != NULL)
+        pairs[count++] = (struct grpc_pair){slice_of("lockstep-cluster-id"), http->cluster_id};
+    if (http->caller.data != NULL) pairs[count++] = (struct grpc_pair){slice_of(RPC_CALLER), http->caller};
+
     struct grpc_request request = {.path = slice_of(path),
                                    .idempotency_key = http->idempotency_key,
                                    .traceparent = http->traceparent,
-                                   .pairs = &cluster,
-                                   .pair_count = http->cluster_id.data != NULL ? 1 : 0};
+                                   .pairs = pairs,
+                                   .pair_count = count};
 
     /* A plaintext connection counts as a client's only from the first call on, and may hit the connection limit
      * here. */
@@ -560,7 +566,8 @@ static void http_call_begin_json(struct http_call *http_call, const struct http1
         job->input = pool_take(&http_call->connection->budget, request->body_bytes);
     if (job->input != NULL) memcpy(job->input, request->body, request->body_bytes);
     job->input_bytes = request->body_bytes;
-    job->client = &http_call->connection->quota->json;
+    job->client = &call_quota(call)->json;
+    http_call->caller = quota_retain(call->caller);
 
     if (!http_call_submit(http_call, job->input != NULL)) call_fail(call, LOCKSTEP_EFULL, "the request");
 }

@@ -19,6 +19,7 @@ struct entity_call {
 
 struct http_call {
     struct connection *connection;
+    struct quota *caller; /* a reference to the call's caller, whose jobs outlast the call; NULL = there is none */
     struct json_job job;  /* `input` is NULL unless the job is submitted, or is being filled */
     size_t missing_bytes; /* still to copy from `responses` before the job can be submitted */
     enum json_form form;  /* of the responses */

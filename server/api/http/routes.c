@@ -136,7 +136,7 @@ static void http_serve(struct connection *connection, struct http1_request *requ
     } else if (request->body_bytes > 0 || (request->query_bytes > 0 && !route->has_parameters)) {
         http_refuse(ret, 400, request->body_bytes > 0 ? "this path takes no body" : "this path has no parameters");
     } else if (route->permission != 0 && (admission_permissions(connection) & route->permission) == 0) {
-        http_refuse(ret, 403, admission_deny(connection, route->path, route->permission).text);
+        http_refuse(ret, 403, admission_deny(connection, connection->quota, route->path, route->permission).text);
         buffer_print(&ret->body,
                      "a browser or Prometheus needs no certificate on the port that listen_monitor opens\n");
     } else if (http_route_is_rebound(route, connection, request)) {

@@ -402,7 +402,7 @@ static void view_clients(struct view *view)
         to->streams = from->used[QUOTA_STREAMS];
         to->commands = from->commands.pending;
         to->queries = from->used[QUOTA_QUERIES];
-        to->memory_bytes = from->memory.bytes;
+        to->memory_bytes = from->memory.bytes + from->held_bytes;
         to->quota = response_text(largest[i].limit);
         to->quota_percent = largest[i].percent;
     }

@@ -85,6 +85,13 @@ static bool access_limited_add(struct access_row *row, const char *permission)
     return true;
 }
 
+static bool access_row_has_only_methods(const struct access_row *row)
+{
+    for (unsigned i = 0; i < row->limited_count; i++)
+        if (strstr(row->limited[i], ":/") == nullptr) return false;
+    return row->permissions == 0;
+}
+
 /* Parse one client's list of permissions into a zeroed row. The client's name is the key of the list. */
 static int access_row_read(const struct config *config, const struct config_value *list, struct access_row *row,
                            struct config_error *error)
@@ -98,6 +105,11 @@ static int access_row_read(const struct config *config, const struct config_valu
 
     text_append(row->name, sizeof row->name, "%s", list->key);
     for (const struct config_value *value = list->as.children.first; value != NULL; value = value->next) {
+        if (value->type == CONFIG_STRING && strcmp(value->as.string.data, ACCESS_PROXY) == 0) {
+            row->is_proxy = true;
+            continue;
+        }
+
         unsigned permission = access_permission_parse(value), limited = access_limited_parse(value);
         if (limited != 0 && !access_limited_add(row, value->as.string.data))
             return config_complain(config, value->place, error,
@@ -111,13 +123,20 @@ static int access_row_read(const struct config *config, const struct config_valu
             return config_complain(
                 config, value->place, error,
                 "%s has an unknown permission; write one of %s, \"read:TYPE\", \"write:TYPE\", \"work:QUEUE\", "
-                "\"read:/SERVICE/METHOD\", \"write:/SERVICE/*\"",
+                "\"read:/SERVICE/METHOD\", \"write:/SERVICE/*\", \"" ACCESS_PROXY "\"",
                 list->key, known);
         }
 
         row->permissions |= permission;
         row->limited_permissions |= limited;
     }
+
+    /* Every caller gets its proxy's permissions, so those must not reach events, jobs or an operator's calls (F19). */
+    if (row->is_proxy && !access_row_has_only_methods(row))
+        return config_complain(config, list->place, error,
+                               "%s is a proxy, whose callers get all its permissions; grant only methods, such as "
+                               "\"read:/SERVICE/*\" and \"write:/SERVICE/*\"",
+                               list->key);
     return 0;
 }
 

@@ -14,9 +14,12 @@ enum {
     ACCESS_LIMITED_BYTES = sizeof "write:" + LOCKSTEP_METHOD_PATH_BYTES_MAX,
 };
 
+#define ACCESS_PROXY "proxy" /* the word for access_row.is_proxy */
+
 struct access_row {
     char name[CERTIFICATE_NAME_BYTES_MAX];
     unsigned permissions; /* a set of enum permission */
+    bool is_proxy;        /* the client names a caller for each call, and has only permissions for methods (F19) */
 
     /* Limited permissions (F10), such as "write:order" or "write:/bank.v1.Bank/Deposit", sorted and unique. */
     unsigned limited_permissions; /* the set of permissions that they grant in part */

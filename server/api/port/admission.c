@@ -81,7 +81,7 @@ int admission_read_client(struct connection *connection, struct slice input)
 
     if (!pass->may_work_for) {
         if (!has_line) return 0;
-        (void)admission_deny(connection, "working for a client", PERMISSION_SHARD);
+        (void)admission_deny(connection, connection->quota, "working for a client", PERMISSION_SHARD);
         return LOCKSTEP_EPROTO;
     }
 
@@ -216,8 +216,8 @@ static struct admission_denial admission_deny_user(const struct connection *conn
     return denial;
 }
 
-struct admission_denial admission_deny_named(struct connection *connection, const char *path, const char *word,
-                                             const char *reason)
+struct admission_denial admission_deny_named(struct connection *connection, const struct quota *who, const char *path,
+                                             const char *word, const char *reason)
 {
     if (connection->pass.user.kind != LOCAL_USER_ADMITTED) return admission_deny_user(connection);
 
@@ -254,18 +254,19 @@ struct admission_denial admission_deny_named(struct connection *connection, cons
                  word);
 
     connection->api->counters.denied++;
-    audit_refusal(connection, path, denial.status, denial.text);
+    audit_refusal_of(connection, who, path, denial.status, denial.text);
     return denial;
 }
 
-struct admission_denial admission_deny(struct connection *connection, const char *path, enum permission permission)
+struct admission_denial admission_deny(struct connection *connection, const struct quota *who, const char *path,
+                                       enum permission permission)
 {
     /* `permission` may be a set of alternatives. access_permission_name() names the lowest bit; list the other bits
      * here. */
     char others[64] = "";
     for (unsigned rest = permission & (permission - 1); rest != 0; rest &= rest - 1)
         text_append(others, sizeof others, " or \"%s\"", access_permission_name(rest));
-    return admission_deny_named(connection, path, access_permission_name(permission), others);
+    return admission_deny_named(connection, who, path, access_permission_name(permission), others);
 }
 
 /* --- open connections --- */

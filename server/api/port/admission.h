@@ -13,6 +13,7 @@
 
 struct connection;
 struct api;
+struct quota;
 
 struct admission {
     uint32_t handshakes;     /* running */
@@ -63,12 +64,14 @@ unsigned admission_permissions(const struct connection *connection);
 int admission_use_permission(const struct connection *connection, enum permission permission, const char *path,
                              const char *noun, struct slice request);
 
-/* Record that the connection lacks the permission for this path, and return the answer for the client. */
-struct admission_denial admission_deny(struct connection *connection, const char *path, enum permission permission);
+/* Record that the connection lacks the permission for this path, and return the answer for the client.
+ * `who` is the connection's quota, or that of the call's caller. */
+struct admission_denial admission_deny(struct connection *connection, const struct quota *who, const char *path,
+                                       enum permission permission);
 
 /* The same for the permission named `word`. `reason` is "", or a clause to append to that name. */
-struct admission_denial admission_deny_named(struct connection *connection, const char *path, const char *word,
-                                             const char *reason);
+struct admission_denial admission_deny_named(struct connection *connection, const struct quota *who, const char *path,
+                                             const char *word, const char *reason);
 
 /* The row of [access] for the connection's client; an empty row for plain text. */
 const struct access_row *admission_row(const struct connection *connection);

@@ -179,11 +179,16 @@ static struct json audit_line_begin(struct audit *audit)
     return line;
 }
 
+static void audit_put_origin(struct json *line, const struct quota *who, const char *address, const char *what)
+{
+    json_text(line, "name", who->is_named ? who->client : "");
+    json_text(line, "address", address);
+    json_brief_text(line, "call", what);
+}
+
 static void audit_put_caller(struct json *line, const struct connection *connection, const char *what)
 {
-    json_text(line, "name", connection->quota->is_named ? connection->quota->client : "");
-    json_text(line, "address", connection->address);
-    json_brief_text(line, "call", what);
+    audit_put_origin(line, connection->quota, connection->address, what);
 }
 
 static void audit_put_status(struct json *line, enum grpc_status status, const char *why)
@@ -340,10 +345,16 @@ static bool audit_refusal_admit(struct api *api)
 
 void audit_refusal(const struct connection *connection, const char *what, enum grpc_status status, const char *why)
 {
+    audit_refusal_of(connection, connection->quota, what, status, why);
+}
+
+void audit_refusal_of(const struct connection *connection, const struct quota *who, const char *what,
+                      enum grpc_status status, const char *why)
+{
     if (!audit_refusal_admit(connection->api)) return;
 
     struct json fields = audit_line_begin(&connection->api->audit);
-    audit_put_caller(&fields, connection, what);
+    audit_put_origin(&fields, who, connection->address, what);
     audit_put_status(&fields, status, why);
     audit_file_add(&connection->api->audit.refusals, &fields);
 }

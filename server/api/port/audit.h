@@ -15,6 +15,7 @@
 
 struct connection;
 struct api;
+struct quota;
 
 enum { AUDIT_REQUEST_BYTES_MAX = 256 << 10, AUDIT_FILE_BYTES_MAX = 16 << 20, AUDIT_REFUSALS_BURST = 256 };
 enum { AUDIT_UPLOAD_SILENCE_S = 10 }; /* after so long without a call, an upload is recorded as abandoned */
@@ -89,5 +90,9 @@ int audit_operation(const struct connection *connection, const char *path, const
 
 /* Record a denial, subject to the rate limit. `what` is a method path, "handshake" or "connection". */
 void audit_refusal(const struct connection *connection, const char *what, enum grpc_status status, const char *why);
+
+/* The same under the name of the connection's client, or of one of its callers. */
+void audit_refusal_of(const struct connection *connection, const struct quota *who, const char *what,
+                      enum grpc_status status, const char *why);
 
 #endif

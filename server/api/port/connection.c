@@ -696,7 +696,7 @@ bool connection_admit(struct connection *connection, const char *name)
     if (idle != NULL)
         connection_evict(idle);
     else if (is_over_quota)
-        connection_log_refusal(api, quota_refusal(connection, QUOTA_CONNECTIONS).text);
+        connection_log_refusal(api, quota_refusal(api, connection->quota, QUOTA_CONNECTIONS).text);
     else
         connection_log_refusal(
             api, "connection rejected, because all are in use; raise limits.connections, or the memory limit");

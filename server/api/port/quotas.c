@@ -26,6 +26,8 @@ enum {
     /* Debt beyond this is forgiven. Serving one connection takes that long only if the thread was descheduled, which
      * is not the client's fault. */
     QUOTA_DEBT_NS_MAX = 10 * API_MS,
+    /* An operator may give the whole node to a proxy, but its callers still need protection from each other. */
+    QUOTA_CALLER_PERCENT_MAX = 50,
 };
 
 static const struct {
@@ -53,6 +55,21 @@ static uint64_t quota_share_of(const struct api *api, uint64_t whole)
     return percent < 100 ? (whole * percent + 99) / 100 : UINT64_MAX;
 }
 
+/* A caller gets the same share of its proxy's limits that a client gets of the node's. */
+static void quotas_limit_callers(struct api *api)
+{
+    struct quotas *quotas = &api->quotas;
+    const uint32_t percent = MIN(api->options.quota_percent, QUOTA_CALLER_PERCENT_MAX);
+
+    for (unsigned kind = 0; kind < QUOTA_SESSIONS; kind++) {
+        uint64_t of_proxy = MIN(quotas->limits[kind], quotas->wholes[kind]);
+
+        /* Callers may share a connection, which has a limit of its own. */
+        if (kind == QUOTA_QUERIES) of_proxy = MIN(of_proxy, api->options.queries_max / API_CONN_SHARE);
+        quotas->caller_limits[kind] = (of_proxy * percent + 99) / 100;
+    }
+}
+
 void quotas_open(struct api *api)
 {
     const uint64_t wholes[QUOTA_SESSIONS] = {
@@ -66,6 +83,7 @@ void quotas_open(struct api *api)
     };
     for (unsigned kind = 0; kind < QUOTA_SESSIONS; kind++) api->quotas.limits[kind] = quota_share_of(api, wholes[kind]);
     memcpy(api->quotas.wholes, wholes, sizeof wholes);
+    quotas_limit_callers(api);
 
     TAILQ_INIT(&api->quotas.due[false]);
     TAILQ_INIT(&api->quotas.due[true]);
@@ -82,10 +100,15 @@ uint64_t quota_limit(const struct api *api, enum quota_kind kind)
     return quota_share_of(api, quota_share_of(api, node_sessions(api->node)->sessions_max));
 }
 
-enum quota_kind quota_reached(const struct connection *connection, bool is_query, size_t request_bytes)
+static const uint64_t *quota_limits_of(const struct quotas *quotas, const struct quota *quota)
 {
-    const struct node *node = connection->api->node;
-    const uint64_t *used = connection->quota->used, *limits = connection->api->quotas.limits;
+    return quota->is_caller ? quotas->caller_limits : quotas->limits;
+}
+
+enum quota_kind quota_reached(const struct api *api, const struct quota *quota, bool is_query, size_t request_bytes)
+{
+    const struct node *node = api->node;
+    const uint64_t *used = quota->used, *limits = quota_limits_of(&api->quotas, quota);
 
     /* The request that crosses a byte limit is still admitted, so that a small quota cannot block a large request
      * forever. */
@@ -97,13 +120,15 @@ enum quota_kind quota_reached(const struct connection *connection, bool is_query
     return fills_forwards && node_leader(node) != node_options_of(node)->self ? QUOTA_FORWARDS : QUOTA_NONE;
 }
 
-struct quota_text quota_refusal(const struct connection *connection, enum quota_kind kind)
+struct quota_text quota_refusal(struct api *api, const struct quota *quota, enum quota_kind kind)
 {
     struct quota_text why;
-    connection->api->counters.over_quota++;
+    const uint64_t limit = quota->is_caller ? api->quotas.caller_limits[kind] : quota_limit(api, kind);
+
+    api->counters.over_quota++;
     snprintf(why.text, sizeof why.text,
              "client %s has reached its quota of %" PRIu64 " %s; use fewer, or raise limits.client_quota",
-             connection->quota->client, quota_limit(connection->api, kind), quota_kinds[kind].unit);
+             quota->client, limit, quota_kinds[kind].unit);
     return why;
 }
 
@@ -118,6 +143,7 @@ static int quota_compare(const void *left, const void *right)
 {
     const struct quota *a = left, *b = right;
     if (a->is_unidentified != b->is_unidentified) return a->is_unidentified - b->is_unidentified;
+    if (a->is_caller != b->is_caller) return a->is_caller - b->is_caller;
     return a->is_named != b->is_named ? a->is_named - b->is_named : strcmp(a->client, b->client);
 }
 
@@ -127,9 +153,10 @@ static struct quota *quota_find(struct api *api, const char *client, enum quota_
     struct quota *fresh = calloc(1, sizeof *fresh);
     if (fresh == NULL) return NULL;
 
-    snprintf(fresh->client, sizeof fresh->client, "%s", client);
+    memcpy(fresh->client, client, strnlen(client, sizeof fresh->client - 1));
     fresh->caller = channel_request_hash(0, client, NULL, 0);
-    fresh->is_named = holder == QUOTA_OF_NAME;
+    fresh->is_caller = holder == QUOTA_OF_CALLER;
+    fresh->is_named = holder == QUOTA_OF_NAME || fresh->is_caller;
     fresh->is_unidentified = holder == QUOTA_OF_UNIDENTIFIED;
     pool_open_part(&fresh->memory, &api->pool, quota_limit(api, QUOTA_MEMORY));
     pacer_group_open(&api->pacer, &fresh->commands, &api->pacer.node, quota_limit(api, QUOTA_COMMAND_BYTES));
@@ -173,17 +200,33 @@ void quota_join_monitor(struct connection *connection)
     connection->budget.pool = &connection->quota->memory;
 }
 
-void quota_leave(struct connection *connection)
+struct quota *quota_of_caller(const struct connection *connection, const char *name)
 {
-    struct quota *quota = connection->quota;
-    if (quota == NULL || connection->port == PORT_MONITOR) return;
+    struct api *api = connection->api;
+    struct quota *quota = quota_find(api, name, QUOTA_OF_CALLER);
+
+    /* As flows of the proxy, any number of callers together have one turn against another client. */
+    if (quota != nullptr && quota->references == 0)
+        pacer_group_open(&api->pacer, &quota->commands, &connection->quota->commands,
+                         api->quotas.caller_limits[QUOTA_COMMAND_BYTES]);
+    return quota_retain(quota);
+}
+
+void quota_release(struct api *api, struct quota *quota)
+{
+    if (quota == nullptr) return;
 
     quota->references--;
     if (quota->references > 0) return;
 
-    tdelete(quota, &connection->api->quotas.tree, quota_compare);
-    pool_close(&quota->memory);
+    tdelete(quota, &api->quotas.tree, quota_compare);
+    if (!quota->is_caller) pool_close(&quota->memory);
     free(quota);
+}
+
+void quota_leave(struct connection *connection)
+{
+    if (connection->port != PORT_MONITOR) quota_release(connection->api, connection->quota);
 }
 
 /* --- the largest clients --- */
@@ -191,12 +234,13 @@ void quota_leave(struct connection *connection)
 /* Find the limit that the client is closest to. */
 static struct quota_use quota_use_of(const struct quotas *quotas, const struct quota *quota)
 {
+    const uint64_t *limits = quota_limits_of(quotas, quota);
     struct quota_use use = {.quota = quota, .limit = ""};
     for (unsigned kind = 0; kind <= QUOTA_MEMORY; kind++) {
         if (quota_kinds[kind].name == NULL) continue;
-        uint64_t used = kind == QUOTA_MEMORY ? quota->memory.bytes : quota->used[kind];
+        uint64_t used = kind == QUOTA_MEMORY ? quota->memory.bytes + quota->held_bytes : quota->used[kind];
         if (kind == QUOTA_COMMAND_BYTES) used = MAX(used, quota->commands.pending_bytes);
-        uint32_t percent = used > 0 ? (uint32_t)(100 * used / MIN(quotas->limits[kind], quotas->wholes[kind])) : 0;
+        uint32_t percent = used > 0 ? (uint32_t)(100 * used / MIN(limits[kind], quotas->wholes[kind])) : 0;
         if (percent > use.percent) use = (struct quota_use){quota, quota_kinds[kind].name, percent};
     }
     return use;
@@ -244,18 +288,23 @@ static uint64_t quota_requests(const struct quota *quota)
     return quota != NULL ? quota->commands.pending + quota->used[QUOTA_QUERIES] : 0;
 }
 
+/* The busiest client is in context[false], and the busiest caller in context[true]. */
 static void quota_keep_busier(const void *tree_node, VISIT visit, void *context)
 {
     (void)visit;
-    const struct quota *quota = *(struct quota *const *)tree_node, **busiest = context;
+    const struct quota *quota = *(struct quota *const *)tree_node;
+    const struct quota **busiest = (const struct quota **)context + quota->is_caller;
     if (quota_requests(quota) > quota_requests(*busiest)) *busiest = quota;
 }
 
 const struct quota *quotas_busiest(const struct quotas *quotas)
 {
-    const struct quota *busiest = NULL;
-    twalk_r(quotas->tree, quota_keep_busier, (void *)&busiest);
-    return busiest;
+    const struct quota *busiest[2] = {};
+    twalk_r(quotas->tree, quota_keep_busier, (void *)busiest);
+
+    const struct quota *client = busiest[false], *caller = busiest[true];
+    const bool is_of_client = caller != nullptr && client != nullptr && caller->commands.parent == &client->commands;
+    return is_of_client && 2 * quota_requests(caller) > quota_requests(client) ? caller : client;
 }
 
 /* --- queues --- */

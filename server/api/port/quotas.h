@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* quotas.h - client quotas: tracks each client's resource usage, and schedules clients fairly. Thread: loop.
  * A client is identified by the name in its certificate, or else by its IP address. A struct quota exists while the
- * client has connections, or requests in the node. ../README.md describes the policy. */
+ * client has connections, or requests in the node. A caller that a proxy names has a quota too, within its proxy's,
+ * while it has calls or requests. ../README.md describes the policy. */
 #ifndef LOCKSTEP_SERVER_API_PORT_QUOTAS_H
 #define LOCKSTEP_SERVER_API_PORT_QUOTAS_H
 
@@ -29,7 +30,7 @@ enum quota_kind {
 };
 
 /* How the owner of a quota is identified. */
-enum quota_holder { QUOTA_OF_NAME, QUOTA_OF_ADDRESS, QUOTA_OF_UNIDENTIFIED };
+enum quota_holder { QUOTA_OF_NAME, QUOTA_OF_ADDRESS, QUOTA_OF_UNIDENTIFIED, QUOTA_OF_CALLER };
 
 /* The JSON transcoding time that a client has received, for small and for large jobs. Each size has its own thread. */
 struct json_client {
@@ -41,11 +42,13 @@ struct quota {
     uint64_t caller;      /* a hash of `client`, which is the same on all nodes */
     bool is_named;        /* false: `client` is an address */
     bool is_unidentified; /* counts the unidentified connections of the address, apart from its client */
-    uint32_t references;  /* connections, including closed connections that wait for the node */
+    bool is_caller;       /* `client` is PROXY/CALLER, and `commands` is one flow of the proxy */
+    uint32_t references;  /* connections, including closed ones that wait for the node; or a caller's calls and works */
 
     uint64_t used[QUOTA_FORWARDS]; /* current usage by enum quota_kind; later kinds are counted elsewhere */
     struct pacer_group commands;   /* those that take turns; their bytes are not in `used` */
     struct pool memory;
+    uint64_t held_bytes; /* of a caller, which has no pool: the part of its proxy's memory that its requests take */
     struct json_client json;
 
     TAILQ_HEAD(, connection) dirty, idle; /* the oldest first */
@@ -60,6 +63,7 @@ struct quotas {
     void *tree;                                              /* of tsearch() */
     struct quota monitor;                                    /* shared by all monitor connections; not in the tree */
     uint64_t limits[QUOTA_SESSIONS], wholes[QUOTA_SESSIONS]; /* for one client, and for all together */
+    uint64_t caller_limits[QUOTA_SESSIONS];                  /* for one caller of a proxy */
     TAILQ_HEAD(quota_list, quota) due[2];                    /* by is_unidentified */
     int64_t unidentified_lead_ns;  /* how much more time the unidentified connections have had than the clients */
     TAILQ_HEAD(, connection) idle; /* of all clients, the oldest first */
@@ -88,17 +92,29 @@ void quota_join_monitor(struct connection *connection);
 /* Call this before a closed connection is freed. */
 void quota_leave(struct connection *connection);
 
+/* Take a reference to the quota of a caller of this connection's client. `name` is PROXY/CALLER. Release it while the
+ * connection still exists. Returns NULL without memory. */
+struct quota *quota_of_caller(const struct connection *connection, const char *name);
+
+/* Take another reference to a quota, and drop one. Both accept NULL. */
+static inline struct quota *quota_retain(struct quota *quota)
+{
+    if (quota != nullptr) quota->references++;
+    return quota;
+}
+void quota_release(struct api *api, struct quota *quota);
+
 /* The name for the client's commands; NULL = the client has only an address. */
 const char *quota_name(const struct quota *quota);
 
 /* How much a client may use; UINT64_MAX = only the node's own limit applies. */
 uint64_t quota_limit(const struct api *api, enum quota_kind kind);
 
-/* The limit that forbids another urgent command, or a query of this size, for the connection's client, or QUOTA_NONE. */
-enum quota_kind quota_reached(const struct connection *connection, bool is_query, size_t request_bytes);
+/* The limit that forbids another urgent command, or a query of this size, for a client or a caller, or QUOTA_NONE. */
+enum quota_kind quota_reached(const struct api *api, const struct quota *quota, bool is_query, size_t request_bytes);
 
-/* Count a rejection, and return a message that names the client and the limit. */
-struct quota_text quota_refusal(const struct connection *connection, enum quota_kind kind);
+/* Count a rejection, and return a message that names the client or the caller, and the limit. */
+struct quota_text quota_refusal(struct api *api, const struct quota *quota, enum quota_kind kind);
 
 /* A client's usage of the limit that it is closest to. Without quotas, the node's limits apply. */
 struct quota_use {
@@ -112,7 +128,8 @@ struct quota_use {
  * Visits every client, so call this only when an operator asks. */
 size_t quotas_largest(const struct quotas *quotas, struct quota_use *ret, size_t capacity);
 
-/* The client with the most commands and queries in the node, or NULL if there are none. Visits every client. */
+/* The client with the most commands and queries in the node, or NULL if there are none. A caller stands for its proxy
+ * if it has most of the proxy's. Visits every client. */
 const struct quota *quotas_busiest(const struct quotas *quotas);
 
 /* Move a connection to the end of a queue, unless the connection is in that queue already. O(1). */

@@ -39,22 +39,23 @@ class Balancers:
         self.files = pathlib.Path(case.directory, "proxy")
         self.files.mkdir()
 
-    def issue_certificates(self, nodes):
+    def issue_certificates(self, nodes, name="proxy", permissions=("read", "write")):
         """For the gRPC proxies. Call this before the nodes start."""
         for node in nodes.nodes:
             nodes.authority.node(node.name, "--host", NAME, host=node.host)
 
-        proxy = nodes.grant("proxy", ["read", "write"])
+        proxy = nodes.grant(name, list(permissions))
         server = nodes.authority.node("n1", "--host", NAME, host=nodes.nodes[0].host)
-        for name, identity in (("proxy", proxy), ("db", server)):
-            (self.files / f"{name}.pem").write_text(identity.certificate.read_text() + identity.key.read_text())
-            shutil.copy(identity.key, self.files / f"{name}.key")
-        for name in ("ca.pem", "callers.pem"):
-            shutil.copy(proxy.ca, self.files / name)
+        for stem, identity in ((name, proxy), ("db", server)):
+            (self.files / f"{stem}.pem").write_text(identity.certificate.read_text() + identity.key.read_text())
+            shutil.copy(identity.key, self.files / f"{stem}.key")
+        for file in ("ca.pem", "callers.pem"):
+            shutil.copy(proxy.ca, self.files / file)
+        return proxy
 
     def start(self, heading, edit=str):
         """Run the configuration under this heading of the guide, and return its port."""
-        program, text = re.search(rf"(?s)\n## {heading}\n.*?```(\w+)\n(.*?\n)```", GUIDE).groups()
+        program, text = re.search(rf"(?s)\n## {heading}\n.*?```(haproxy|nginx)\n(.*?\n)```", GUIDE).groups()
         port = ports.free_port()
         text = edit(text).replace("7400", str(port))
         text = text.replace("10.0.0.", network.PREFIX).replace("/etc/proxy", str(self.files))

@@ -60,6 +60,12 @@ fn add(state: &State, note: Note) -> Result<Note> {
     Ok(note)
 }
 
+fn rejection(why: String) -> Refusal {
+    Refusal::new(10, why)
+        .with_detail("test.v1.Note", &Note("\u{e9}".into()))
+        .with_detail("test.v1.Other", &Other)
+}
+
 fn ids<'call>(rows: impl Iterator<Item = (&'call [u8], Note)>) -> String {
     rows.map(|(id, _)| String::from_utf8_lossy(id)).collect()
 }
@@ -69,6 +75,7 @@ fn get(view: &View, request: Note) -> Result<Note> {
     let argument = request.word(1).unwrap_or("");
 
     Ok(Note(match request.word(0).unwrap() {
+        "reject" => return Err(rejection(view.client().into())),
         "row" => NOTES.get(view, argument).map_or("none".into(), |note| note.0),
         "find" => format!("{:?}", NOTES.find(view, &BY_RANK, key!(request.rank()))?),
         "ids" => ids(NOTES.scan(view).from("b")),
@@ -101,6 +108,7 @@ fn apply(state: &State, command: &[u8]) -> Result {
         b"ignore" => _ = NOTES.replace(state, "z", &Note("z 9".into())),
         b"read other" => _ = OTHERS.get(state, "a"),
         b"write other" => OTHERS.replace(state, "a", &Other)?,
+        b"reject" => return Err(rejection("no".into())),
         b"break" => state.put("broken", ""),
         b"crash" => std::process::abort(),
         b"chatter" => (2..1_500).for_each(|number| {
@@ -239,6 +247,15 @@ mod tests {
         let notes: Vec<Note> = filled().stream("Follow", &Note("".into()))?;
         assert_eq!(notes.iter().map(Note::rank).collect::<Vec<_>>(), [10, -1, 9]);
         Ok(())
+    }
+
+    #[test]
+    fn only_a_method_rejects_with_details() {
+        let mut machine = TestMachine::start();
+        machine.set_client("gw/ada");
+
+        assert_eq!(call(&mut machine, "Get", "reject"), Err(rejection("gw/ada".into())));
+        assert_eq!(machine.propose("reject"), Err(Refusal::new(10, "no")));
     }
 
     #[test]

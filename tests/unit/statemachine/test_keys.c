@@ -534,6 +534,34 @@ TEST(a_client_that_has_used_its_share_leaves_space_for_others) /* E11 */
     ck_assert_uint_eq(use_share("bulk"), 64);
 }
 
+TEST_LOOP(callers_of_a_proxy_leave_a_quarter_of_the_space_to_other_clients, 0, 2)
+{
+    const bool is_finalized = _i == 1;
+    format_level = is_finalized ? 700 : 600;
+    begin_with(64, 600 * SECOND);
+
+    unsigned taken = 0;
+    for (char name[] = "gw/a"; name[3] <= 'z'; name[3]++) taken += use_share(name);
+    ck_assert_uint_eq(taken, is_finalized ? 96 : 128);
+    ck_assert_uint_eq(use_share("ann"), is_finalized ? 16 : 0);
+}
+
+TEST(a_generated_key_of_a_caller_neither_reveals_nor_blocks_the_command_of_another) /* F19 */
+{
+    static const char *const clients[] = {"gw/ada", "gw/bob", "ann", "gw/eve"};
+    char key[KEY_TEXT_BYTES_MAX];
+    begin_with(64, 600 * SECOND);
+    snprintf(key, sizeof key, "lockstep-%013" PRIu64 "-%032d", now_ns / 1000000, 7);
+
+    for (int round = 0; round < 2; round++) {
+        for (int32_t i = 0; i < 4; i++) {
+            client = clients[i];
+            ck_assert_int_eq(propose_with(key, client, reply_of(i, 5)), round == 0 ? APPLIED : 0);
+            if (round == 1) ck_assert_int_eq(answer.code, i);
+        }
+    }
+}
+
 TEST(half_of_a_share_is_reported)
 {
     begin_with(8, 600 * SECOND);

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"lockstep/locksteptest"
 
@@ -64,6 +65,10 @@ func TestBytesClientsEventsCodesAndStreamsArrive(t *testing.T) {
 	_, err := call(m, "Withdraw", &pb.WithdrawRequest{})
 	errors.As(err, &rejection)
 	expect(t, rejection, &locksteptest.Error{Code: codes.Aborted, OwnCode: 77, Message: "not today"})
+
+	_, err = call(m.As("gw/ada"), "Withdraw", &pb.WithdrawRequest{Cents: 200})
+	expect(t, status.Convert(err).Message(), "gw/ada")
+	expect(t, fmt.Sprint(status.Convert(err).Details()[0].(*pb.WithdrawRequest).Cents), "200")
 
 	_, err = m.Propose([]byte("reject"))
 	expect(t, err, &locksteptest.Error{Code: codes.Unknown, OwnCode: 500, Message: "no"})

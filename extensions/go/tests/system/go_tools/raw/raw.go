@@ -61,7 +61,11 @@ func invariant(view *lockstep.View) error {
 	return nil
 }
 
-func withdraw(*lockstep.Tx, *pb.WithdrawRequest) (*pb.AccountBalance, error) {
+func withdraw(tx *lockstep.Tx, request *pb.WithdrawRequest) (*pb.AccountBalance, error) {
+	if request.Cents != 0 {
+		detailed, _ := status.New(codes.Aborted, tx.Client()).WithDetails(request)
+		return nil, detailed.Err()
+	}
 	return nil, lockstep.WithCode(status.Error(codes.Aborted, texts.Refusal), 77)
 }
 

@@ -1,0 +1,212 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Callers with tokens, behind the gateway of docs/load-balancers.md. The machine is tests/support/service_machine.c."""
+
+import base64
+import collections
+import json
+import re
+import subprocess
+import time
+import tomllib
+import uuid
+
+import grpc
+
+from harness import balancers, process, settings
+from harness.case import Case, full_length_only, main, say
+from harness.cluster import STEADY
+from test_calls import SUPPORT, Note, Status, status_details
+
+HEADING = "HAProxy for tokens"
+SECONDS = settings.timeout(60)
+NO_ANSWER = 0  # curl's status
+
+
+def encoded(data):
+    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+
+
+def method(channel, name, shape="unary_unary"):
+    return getattr(channel, shape)(f"/test.v1.Counter/{name}", Note.SerializeToString, Note.FromString)
+
+
+class Issuer:
+    """Signs JSON Web Tokens with RS256."""
+
+    def __init__(self, key):
+        self.key = key
+        subprocess.run(["openssl", "genrsa", "-out", key, "2048"], check=True, capture_output=True)
+
+    def public_key(self):
+        return subprocess.check_output(["openssl", "pkey", "-in", self.key, "-pubout"])
+
+    def token(self, subject, **changes):
+        """A claim that is None is left out."""
+        claims = {"sub": subject, "aud": "lockstep", "exp": int(time.time()) + 3600} | changes
+        parts = {"alg": "RS256", "typ": "JWT"}, {name: value for name, value in claims.items() if value is not None}
+        signed = ".".join(encoded(json.dumps(part).encode()) for part in parts)
+        signature = subprocess.check_output(["openssl", "dgst", "-sha256", "-sign", self.key], input=signed.encode())
+        return f"{signed}.{encoded(signature)}"
+
+
+class Gateway(Case):
+    def setUp(self):
+        super().setUp()
+        access = re.search(rf"(?s)## {HEADING}\n.*?```toml\n(.*?)```", balancers.GUIDE)[1]
+        self.permissions = tomllib.loads(access.replace("shop.v1.Shop", "test.v1.Counter"))["access"]["gw"]
+
+        self.nodes = self.cluster(nodes=1, tls=True, machine=str(SUPPORT / "service_machine_1.so"), sections=STEADY)
+        self.balancers = balancers.Balancers(self)
+        self.proxy = self.balancers.issue_certificates(self.nodes, "gw", self.permissions)
+        self.client = self.nodes.grant("direct", self.permissions[1:])
+        self.node = self.nodes.start().ready()
+
+        self.issuer = Issuer(self.balancers.files / "issuer.key")
+        (self.balancers.files / "jwt.pem").write_bytes(self.issuer.public_key())
+        self.connect(str)
+
+    def connect(self, edit):
+        def for_one_node(text):
+            return edit(
+                re.sub(r"10\.0\.0\.\d:7401", self.node.client_endpoint, text).replace(":7400", "127.0.0.1:7400")
+            )
+
+        self.port = self.balancers.start(HEADING, for_one_node)
+        trust = grpc.ssl_channel_credentials(self.proxy.ca.read_bytes())
+        options = [("grpc.default_authority", balancers.NAME)]
+        self.channel = self.enterContext(grpc.secure_channel(f"127.0.0.1:{self.port}", trust, options))
+
+    def call(self, token, name, note, *metadata):
+        credentials = grpc.access_token_call_credentials(token) if token else None
+        return method(self.channel, name)(note, SECONDS, metadata, credentials)
+
+    def rejection(self, *arguments):
+        with self.assertRaises(grpc.RpcError) as caught:
+            self.call(*arguments)
+        return caught.exception
+
+    def curl(self, token, path, *flags):
+        """Return the status and the body."""
+        host = f"{balancers.NAME}:{self.port}"
+        command = ["curl", "-s", "--noproxy", "*", "--cacert", self.proxy.ca, "--resolve", f"{host}:127.0.0.1"]
+        command += ["-H", f"Authorization: Bearer {token}"] if token else []
+        _, out, _ = process.run([*command, "-w", "%{http_code}", *flags, f"https://{host}{path}"])
+        return int(out[-3:]), out[:-3].strip()
+
+    def test_only_a_valid_token_names_the_caller(self):  # F19
+        ada, bob, who = self.issuer.token("ada"), self.issuer.token("bob"), Note(text="who")
+        as_json = "/test.v1.Counter/Add", "-d", '{"text":"who"}'
+
+        self.assertEqual(self.call(ada, "Add", who).text, "gw/ada")
+        self.assertEqual(self.call(bob, "Get", who).text, "gw/bob")
+        self.assertEqual(self.call(bob, "Add", who, *[("lockstep-caller", "ada")] * 2).text, "gw/bob")
+        for version in "--http1.1", "--http2":
+            self.assertEqual(self.curl(ada, *as_json, version), (200, '{"text":"gw/ada"}'))
+            self.assertEqual(
+                self.curl(bob, *as_json, version, "-H", "Lockstep-Caller: ada"), (200, '{"text":"gw/bob"}')
+            )
+
+        now = int(time.time())
+        invalid = {
+            "no token": None,
+            "expired": self.issuer.token("ada", exp=now - 1),
+            "no expiry": self.issuer.token("ada", exp=None),
+            "not valid yet": self.issuer.token("ada", nbf=now + 3600),
+            "another audience": self.issuer.token("ada", aud="other"),
+            "no audience": self.issuer.token("ada", aud=None),
+            "no subject": self.issuer.token(None),
+            "a line break": self.issuer.token("ada\r\nx: y"),
+            "a slash": self.issuer.token("ada/x"),
+            "a long subject": self.issuer.token("a" * 61),
+        }
+        for why, token in invalid.items():
+            forged = "lockstep-caller", "ada"
+            self.assertEqual(self.rejection(token, "Add", who, forged).code(), Status.UNAUTHENTICATED, why)
+            self.assertEqual(self.curl(token, *as_json, "-H", ": ".join(forged))[0], 401, why)
+
+        for path in "/metrics", "/status.json":
+            self.assertEqual(self.curl(ada, path)[0], 403, path)
+        self.assertEqual(self.curl(ada, "/v1/propose", "-d", "x")[0], 403)
+
+        hashed = re.search(r"send `(%.*?)`", balancers.GUIDE)[1]
+        self.connect(lambda text: text.replace("%[var(txn.sub)]", hashed))
+        self.assertRegex(self.call(invalid["a slash"], "Add", who).text, "^gw/[0-9A-F]{56}$")
+
+    def test_a_token_with_a_wrong_signature_reaches_no_node(self):
+        header, claims, _ = self.issuer.token("ada").split(".")
+        forged = [
+            Issuer(self.balancers.files / "other.key").token("ada"),
+            f"{header}.{claims}.{self.issuer.token('bob').split('.')[2]}",
+            encoded(b'{"alg":"none"}') + f".{claims}.",
+        ]
+
+        # Debian 12's HAProxy may close the connection instead of answering.
+        for token in forged:
+            self.assertIn(self.curl(token, "/add", "-d", '{"number":1}')[0], (401, NO_ANSWER))
+        with grpc.secure_channel(self.node.client_endpoint, self.client.grpc()) as direct:
+            self.assertEqual(method(direct, "Get")(Note(), SECONDS).number, 0)
+
+    def test_a_key_tells_a_caller_nothing_about_another_and_streams_pass(self):  # F19
+        ada, bob = self.issuer.token("ada"), self.issuer.token("bob")
+        follow = method(self.channel, "Follow", "unary_stream")
+        totals = follow(Note(number=1), SECONDS, credentials=grpc.access_token_call_credentials(ada))
+
+        for text in "order-1", f"lockstep-{time.time_ns() // 1000000}-{uuid.uuid4().hex}":
+            key = "idempotency-key", text
+            for _ in range(2):
+                rejection = self.rejection(ada, "Add", Note(text="details", number=3), key)
+                self.assertEqual(status_details(rejection), ["", "xxx"])
+                self.assertEqual(self.call(bob, "Add", Note(text="who"), key).text, "gw/bob")
+
+        self.call(bob, "Add", Note(number=1))
+        self.assertEqual(next(totals).number, 1)
+        totals.cancel()
+
+    @full_length_only
+    def test_a_caller_overtakes_the_expensive_commands_of_another(self):
+        ada = grpc.access_token_call_credentials(self.issuer.token("ada"))
+        bob = self.issuer.token("bob")
+        add = method(self.channel, "Add")
+
+        for _ in range(3):
+            flood = [add.future(Note(text="slow", number=1), 10 * SECONDS, credentials=ada) for _ in range(150)]
+            before = flood[10].result().number
+            waited = self.call(bob, "Add", Note()).number - before
+            say(f"behind 150 expensive commands of another caller, a caller waited for {waited}")
+            self.assertEqual(len({call.result().number for call in flood}), 150)
+
+    def cpu_seconds_for(self, channel, metadata):
+        add, pending = method(channel, "Add"), collections.deque()
+        before = process.cpu_seconds(self.node.popen.pid)
+        for pairs in metadata:
+            pending.append(add.future(Note(number=1), SECONDS, pairs))
+            if len(pending) == 64:
+                pending.popleft().result()
+        for call in pending:
+            call.result()
+        return process.cpu_seconds(self.node.popen.pid) - before
+
+    @full_length_only
+    def test_many_callers_add_no_metrics(self):
+        """Also prints what a caller costs. The other client sends a header of the same size."""
+        direct, proxy = (
+            self.enterContext(grpc.secure_channel(self.node.client_endpoint, identity.grpc()))
+            for identity in (self.client, self.proxy)
+        )
+        self.cpu_seconds_for(direct, [()] * 1000)
+        lines = len(self.node.get("/metrics")[1].splitlines())
+
+        of_client = of_callers = 0
+        for first in range(0, 100_000, 5000):
+            names = [f"caller-{number}" for number in range(first, first + 5000)]
+            of_client += self.cpu_seconds_for(direct, [[("ignored--caller", name)] for name in names])
+            of_callers += self.cpu_seconds_for(proxy, [[("lockstep-caller", name)] for name in names])
+            self.restart_hang_timer()
+
+        say(f"CPU time of the node for each call: {10 * of_client:.1f} us for one client, ")
+        say(f"{10 * of_callers:.1f} us for 100,000 callers ({of_callers / of_client - 1:+.1%})")
+        self.assertEqual(len(self.node.get("/metrics")[1].splitlines()), lines)
+
+
+if __name__ == "__main__":
+    main()
