@@ -5,6 +5,7 @@
 #include <stdint.h>
 #include <time.h>
 
+#include "lockstep/errors.h"
 #include "lockstep/machine.h"
 
 static struct {
