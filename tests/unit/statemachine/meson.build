@@ -6,6 +6,7 @@ dep_items_rig = declare_dependency(
 foreach name, dependencies : {
   'comparison': [dep_shapes, dep_unit],
   'confinement': dep_unit,
+  'key_text': dep_unit,
   'keys': dep_unit,
   'mailbox': dep_unit_threads,
   'managed': [dep_direct, dep_heap, dep_unit],
