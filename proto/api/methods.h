@@ -57,4 +57,16 @@ static inline bool event_is_row_change(struct slice name)
 /* Decode the Error in a rejection. An unreadable reply yields an Error that says so. */
 struct pb_error pb_error_of(int32_t code, struct slice reply);
 
+/* Whether the response must have `knows_options`. */
+static inline bool pb_list_rows_has_options(const struct pb_list_rows_request *request)
+{
+    const size_t selection_bytes =
+        request->prefix.size + request->index.size + request->from.size + request->below.size;
+    return selection_bytes > 0 || request->flat || request->reloadable;
+}
+
+#define PB_LIST_ROWS_OLD_PLUGIN                                                                                        \
+    "a plugin that was built with lockstep 0.6.0 cannot select rows, or export to a directory"
+#define PB_LIST_ROWS_OLD_PLUGIN_ADVICE "rebuild it, and run 'lockstep machine upgrade'"
+
 #endif

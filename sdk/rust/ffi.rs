@@ -61,6 +61,8 @@ pub struct lockstep_page {
     pub after: lockstep_bytes,
     pub add_table: unsafe extern "C" fn(*mut lockstep_page, *const c_char, u64) -> bool,
     pub add_row: unsafe extern "C" fn(*mut lockstep_page, lockstep_bytes, lockstep_bytes) -> bool,
+    pub prefix: lockstep_bytes,
+    pub seeks_prefix: bool,
 }
 
 #[repr(C)]

@@ -531,7 +531,9 @@ impl Page {
     /// and a value into a JSON object.
     pub fn prefix_table(&self, view: &View, name: &str, prefix: &str, to_json: impl Fn(&[u8], &[u8]) -> String) {
         let key_of = |id: &[u8]| [prefix.as_bytes(), id].concat();
-        let pairs = view.pairs().prefix(prefix).after(prefix);
+        let wanted = key_of(unsafe { borrow((*self.raw).prefix) });
+        let pairs = view.pairs().prefix(&wanted).after(prefix);
+        unsafe { (*self.raw).seeks_prefix = true };
         if !self.table(name, Some(pairs.clone().count() as u64)) {
             return;
         }

@@ -14,7 +14,7 @@
  * Thread: the state machine thread. Owns: the runner's end of the mailbox `queries`, and the backlog. */
 #include <string.h>
 
-#include "proto/api/pb.h"
+#include "proto/api/methods.h"
 #include "statemachine/runner/answers.h"
 
 /* Implements lockstep_replies.answer during a query. A query changes no state, so an invalid answer fails only the
@@ -58,6 +58,22 @@ static size_t show_response_set_position(uint8_t *response, size_t bytes, log_po
     return (size_t)(pb_write((char *)end, &part) - (char *)response);
 }
 
+/* A runtime of 0.6.0 skips the fields of a request that it does not know, and so would answer a selection with all
+ * rows. Replace such a response by a rejection. */
+static void rows_response_check(struct query_run *query, struct slice request_bytes)
+{
+    static const char why[] = PB_LIST_ROWS_OLD_PLUGIN "; " PB_LIST_ROWS_OLD_PLUGIN_ADVICE;
+    uint8_t *reply = query->answer + sizeof(struct answer_record);
+    struct pb_list_rows_request request;
+    struct pb_list_rows_response response;
+    if (!pb_read(request_bytes, &request) || !pb_list_rows_has_options(&request)) return;
+    if (pb_read(slice_of_bytes(reply, query->reply_bytes), &response) && response.knows_options) return;
+
+    query->code = LOCKSTEP_MALFORMED;
+    query->reply_bytes = sizeof why - 1;
+    memcpy(reply, why, query->reply_bytes);
+}
+
 /* Run a query. The state machine's reply is written directly to its place in the queue. */
 static void run_query(struct runner *runner, const struct query_record *record, const uint8_t *bytes, size_t count,
                       uint8_t *place, struct reply *ret)
@@ -86,6 +102,8 @@ static void run_query(struct runner *runner, const struct query_record *record, 
                               slice_of("query() has failed, or has given no valid answer"));
         return;
     }
+
+    if (record->kind == KIND_LIST_ROWS && query->code == 0) rows_response_check(query, slice_of_bytes(bytes, count));
 
     ret->error = 0;
     ret->code = query->code;

@@ -107,6 +107,10 @@ struct lockstep_page {
     /* For lockstep_table() and lockstep_row(). */
     bool (*add_table)(struct lockstep_page *page, const char *name, uint64_t row_count);
     bool (*add_row)(struct lockstep_page *page, struct lockstep_bytes id, struct lockstep_bytes json);
+    /* If not empty, only the ids that begin with this are wanted. Set `seeks_prefix` before each call of
+     * lockstep_table() for a table that can find them. Any other table rejects such a request. */
+    struct lockstep_bytes prefix;
+    bool seeks_prefix;
 };
 
 /* The position of a dry run's pass over the map, for `check` in struct lockstep_managed. */
@@ -530,17 +534,22 @@ lockstep_prefix_table(struct lockstep_state *state, struct lockstep_page *page, 
     const size_t prefix_bytes = strlen(prefix);
     const struct lockstep_bytes none = {prefix, 0}, lowest = {prefix, prefix_bytes + 1};
     struct lockstep_range range = {lockstep_text(prefix), lowest, none, page->reverse, none, none};
+    page->seeks_prefix = true;
     if (!lockstep_table(page, name, page->table == NULL ? lockstep_count(state, &range) : 0)) return;
 
-    const struct lockstep_bytes start = page->id.count > 0 ? page->id : page->after;
-    if (start.count > 0) {
-        char *key = (char *)lockstep_scratch(state, prefix_bytes + start.count);
+    /* Turn the ids of the request into keys. */
+    const struct lockstep_bytes ids[] = {page->id.count > 0 ? page->id : page->after, page->prefix};
+    struct lockstep_bytes *const keys[] = {&range.key, &range.prefix};
+    for (size_t i = 0; i < 2; i++) {
+        if (ids[i].count == 0) continue;
+
+        char *key = (char *)lockstep_scratch(state, prefix_bytes + ids[i].count);
         if (key == NULL) return;
 
-        memcpy(key, range.prefix.at, prefix_bytes);
-        memcpy(key + prefix_bytes, start.at, start.count);
-        range.key.at = key;
-        range.key.count = prefix_bytes + start.count;
+        memcpy(key, lowest.at, prefix_bytes);
+        memcpy(key + prefix_bytes, ids[i].at, ids[i].count);
+        keys[i]->at = key;
+        keys[i]->count = prefix_bytes + ids[i].count;
     }
 
     if (page->id.count > 0) {

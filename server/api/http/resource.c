@@ -12,6 +12,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "statemachine/records/key_text.h"
 #include "statemachine/records/pb_json.h"
 
 #define RESOURCE_EXACT_MAX ((UINT64_C(1) << 53) - 1) /* RFC 7493: a client may round larger numbers */
@@ -80,6 +81,19 @@ static bool resource_put_parameters(struct pb_builder *builder, struct slice par
     return rc == 0;
 }
 
+/* The keys of an index are given as text. The parameter `equal` is such a key for the field `prefix`. */
+static bool resource_put_listing_parameter(struct pb_builder *builder, struct slice name, struct slice value)
+{
+    const bool is_equal = slice_is(name, "equal");
+    const bool is_key = is_equal || slice_is(name, "from") || slice_is(name, "below");
+    if (!is_key || builder->type != &pb_list_rows_request) return pb_builder_put(builder, name, value);
+
+    struct lockstep_key key;
+    if (!key_text_read(value, &key))
+        return reason_format(builder->why, "`%.*s` is not a key; %s", SLICE_WHOLE(name), KEY_TEXT_ADVICE);
+    return pb_builder_put(builder, is_equal ? slice_of("prefix") : name, slice_of_bytes(key.bytes, key.count));
+}
+
 /* Turn all query parameters into request fields. Their values are keys and ids, which may have any bytes. The longest
  * key fits into a request's head only as base64, in which a '+' needs no escape. */
 static bool resource_put_binary_parameters(struct pb_builder *builder, struct slice parameters)
@@ -97,7 +111,9 @@ static bool resource_put_binary_parameters(struct pb_builder *builder, struct sl
         if (is_base64 && !text_parse_base64(value, &bytes))
             return reason_format(builder->why, "`after_base64` is not valid base64");
 
-        if (!pb_builder_put(builder, is_base64 ? slice_of("after") : name, (struct slice){value, bytes})) return false;
+        if (!resource_put_listing_parameter(builder, is_base64 ? slice_of("after") : name,
+                                            (struct slice){value, bytes}))
+            return false;
     }
     return true;
 }
@@ -393,6 +409,17 @@ static void resource_write_job(struct json *json, const struct pb_job *job)
     json_end(json);
 }
 
+static void resource_write_tuple(struct json *json, struct slice id)
+{
+    struct buffer text;
+    buffer_open(&text, SIZE_MAX / 4);
+    key_text_write(id, &text);
+
+    resource_write_slice(json, "tuple", slice_of_buffer(&text));
+    json->buffer->incomplete |= text.incomplete;
+    buffer_close(&text);
+}
+
 static void resource_write_rows(struct json *json, struct pb_list_rows_response *page)
 {
     json_object(json, NULL);
@@ -400,6 +427,7 @@ static void resource_write_rows(struct json *json, struct pb_list_rows_response 
     for (struct pb_table_row row; pb_next(&page->rows, &row);) {
         json_object(json, NULL);
         resource_write_slice(json, "id", row.id);
+        if (key_text_is_tuple(row.id)) resource_write_tuple(json, row.id);
         if (row.row.size > 0)
             resource_write_record(json, "row", row.row);
         else
@@ -409,6 +437,7 @@ static void resource_write_rows(struct json *json, struct pb_list_rows_response 
     json_end(json);
 
     json_bool(json, "more", page->more);
+    if (page->next.size > 0) resource_write_slice(json, "next", page->next);
     json_end(json);
 }
 

@@ -16,14 +16,15 @@ enum {
     PAGE_BYTES_MAX = 256 << 10,
     TABLE_NAME_BYTES_MAX = 255,
     ROW_ID_BYTES_MAX = 8192,
-    FRAMING_BYTES = 16, /* protobuf's tags and lengths for one item, and the field `more` */
+    FRAMING_BYTES = 16, /* protobuf's tags and lengths for one item, and the response's two flags */
 };
 
 struct managed_page {
     struct lockstep_page interface; /* must be first: the author gets a pointer to this member */
     struct managed *managed;
-    bool has_table;  /* the wanted table has been declared */
-    bool takes_rows; /* it is the one that was declared last */
+    const struct pb_list_rows_request *request; /* empty for the list of tables */
+    bool has_table;                             /* the wanted table has been declared */
+    bool takes_rows;                            /* it is the one that was declared last */
     uint32_t row_count, row_count_max;
     size_t offered_bytes; /* also of the rows that cannot be shown, since they took work too */
     struct buffer json;   /* of the current row */
@@ -40,21 +41,44 @@ static bool managed_reply_has_space(const struct managed *managed, size_t item_b
     return used_bytes + item_bytes + FRAMING_BYTES <= sizeof managed->reply;
 }
 
+/* Reject a selection that the wanted table would ignore. */
+static bool managed_page_can_select(struct managed_page *page, bool seeks_prefix)
+{
+    struct managed_call *call = &page->managed->call;
+    const char *table = page->interface.table;
+    const struct slice index = page->request->index;
+
+    if (index.size > 0 && tables_browsed_index(page->managed, index) == NULL)
+        managed_call_refuse(call, LOCKSTEP_NO_SUCH_NAME, "the table %s has no index `%.*s` that can be listed", table,
+                            SLICE_SHOWN(index));
+    else if (page->request->prefix.size > 0 && !seeks_prefix)
+        managed_call_refuse(call, LOCKSTEP_MALFORMED, "the table %s cannot select ids by a prefix; write a query",
+                            table);
+    return call->failure == 0;
+}
+
 static bool managed_page_add_table(struct lockstep_page *interface, const char *name, uint64_t row_count)
 {
     struct managed_page *page = managed_page_of(interface);
     struct managed *managed = page->managed;
+    const bool seeks_prefix = interface->seeks_prefix;
+    interface->seeks_prefix = false;
 
     if (interface->table != NULL) {
         page->takes_rows = !page->has_table && strcmp(name, interface->table) == 0;
         page->has_table |= page->takes_rows;
-        return page->takes_rows;
+        return page->takes_rows && managed_page_can_select(page, seeks_prefix);
     }
 
     const bool is_uncounted = row_count == LOCKSTEP_UNCOUNTED;
-    const struct pb_table_summary table = {slice_of(name), is_uncounted ? 0 : row_count, is_uncounted};
-    const size_t name_bytes = table.name.size;
+    struct pb_table_summary table = {.name = slice_of(name),
+                                     .rows = is_uncounted ? 0 : row_count,
+                                     .uncounted = is_uncounted,
+                                     .seeks_prefix = seeks_prefix};
+    struct slice indexes[LOCKSTEP_INDEXES_MAX];
+    tables_describe_browsed(managed, &table, indexes);
 
+    const size_t name_bytes = table.name.size;
     if (name_bytes == 0 || name_bytes > TABLE_NAME_BYTES_MAX || !text_is_utf8((const uint8_t *)name, name_bytes))
         managed_call_refuse(&managed->call, LOCKSTEP_BAD_SIZE, "the name of a table must have 1 to %d bytes of UTF-8",
                             TABLE_NAME_BYTES_MAX);
@@ -69,10 +93,14 @@ static bool managed_page_add_table(struct lockstep_page *interface, const char *
 static struct pb_table_row managed_page_make_row(struct managed_page *page, struct slice id, struct slice json,
                                                  char error[WHY_BYTES])
 {
+    /* A page of an index ends with a token, which is no longer than an id. */
+    const size_t other_bytes = id.size + (page->request->index.size > 0 ? ROW_ID_BYTES_MAX : 0);
+
     buffer_clear(&page->json);
     if (!managed_row_json_rewrite(json, &page->json)) {
         reason_format(error, "cannot be shown as a JSON object: %.*s", SLICE_WHOLE(json));
-    } else if (page->json.incomplete || !managed_reply_has_space(page->managed, id.size + buffer_count(&page->json))) {
+    } else if (page->json.incomplete ||
+               !managed_reply_has_space(page->managed, other_bytes + buffer_count(&page->json))) {
         reason_format(error, "too large for a reply of 2 MiB");
     } else {
         return (struct pb_table_row){.id = id, .row = slice_of_buffer(&page->json)};
@@ -114,7 +142,7 @@ static int managed_enter_tables(void *argument)
     struct managed_page *page = argument;
     const struct lockstep_managed *definition = page->managed->definition;
 
-    tables_browse(page->managed, &page->interface);
+    tables_browse(page->managed, &page->interface, page->request);
     return LOCKSTEP_HAS(definition, tables) ? definition->tables(&page->managed->call.interface, &page->interface) : 0;
 }
 
@@ -144,14 +172,18 @@ static int32_t managed_page_fill(struct managed *managed, struct managed_page *p
 
 int32_t managed_list_tables(struct managed *managed)
 {
-    return managed_page_fill(managed, &(struct managed_page){0});
+    return managed_page_fill(managed, &(struct managed_page){.request = &(struct pb_list_rows_request){0}});
 }
 
 int32_t managed_list_rows(struct managed *managed, const struct pb_list_rows_request *request)
 {
     const bool is_lookup = request->id.size > 0;
     if (is_lookup && request->after.size > 0) return REFUSE(managed, LOCKSTEP_MALFORMED, "give either `id` or `after`");
-    if (MAX(request->id.size, request->after.size) > ROW_ID_BYTES_MAX)
+    if (is_lookup && request->prefix.size + request->index.size > 0)
+        return REFUSE(managed, LOCKSTEP_MALFORMED, "`id` cannot be combined with `prefix` or `index`");
+    if (request->index.size == 0 && request->from.size + request->below.size > 0)
+        return REFUSE(managed, LOCKSTEP_MALFORMED, "`from` and `below` need an index");
+    if (MAX(request->id.size, request->after.size) > ROW_ID_BYTES_MAX || request->prefix.size > ROW_ID_BYTES_MAX)
         return REFUSE(managed, LOCKSTEP_MALFORMED, "an id has at most %d bytes", ROW_ID_BYTES_MAX);
 
     char table[TABLE_NAME_BYTES_MAX + 1];
@@ -160,7 +192,9 @@ int32_t managed_list_rows(struct managed *managed, const struct pb_list_rows_req
         .interface = {.table = table,
                       .id = bytes_of_slice(request->id),
                       .after = bytes_of_slice(request->after),
+                      .prefix = bytes_of_slice(request->prefix),
                       .reverse = request->reverse},
+        .request = request,
         .row_count_max = request->count != 0 ? MIN(request->count, PAGE_ROWS_MAX) : PAGE_ROWS_MAX,
     };
 
@@ -174,7 +208,7 @@ int32_t managed_list_rows(struct managed *managed, const struct pb_list_rows_req
         return REFUSE(managed, LOCKSTEP_ABSENT, "%s/%.*s does not exist", table, SLICE_SHOWN(request->id));
 
     const bool has_more = page.interface.has_more && page.row_count > 0 && !is_lookup;
-    return REPLY(managed, &(struct pb_list_rows_response){.more = has_more});
+    return REPLY(managed, &(struct pb_list_rows_response){.more = has_more, .knows_options = true});
 }
 
 bool managed_find_row(struct managed *managed, struct slice address, struct lockstep_bytes *ret_text)

@@ -145,6 +145,7 @@ TEST_LOOP(a_row_has_at_most_100_levels_and_can_be_printed, 0, 3)
         direct_method(&machine, KIND_LIST_ROWS, &(struct pb_list_rows_request){.table = slice_of("shape")}), 0);
     ck_assert(pb_read(direct_reply(&machine), &page) && pb_next(&page.rows, &row));
     ck_assert_msg(row.error.size == 0, "%.*s", SLICE_WHOLE(row.error));
+    ck_assert_ptr_null(memchr(row.row.data, '@', row.row.size)); /* no level has become "@unknown" */
 }
 
 TEST_LOOP(a_stored_row_with_invalid_text_can_be_read_and_replaced_or_deleted, 0, 2)

@@ -131,6 +131,21 @@ TEST(a_page_continues_after_an_id_in_both_directions_even_if_that_row_is_gone)
     expect_ids(ROWS("json", .after = slice_of("b"), .reverse = true), "a");
 }
 
+TEST(a_prefix_selects_ids_and_a_table_that_would_ignore_it_rejects_the_request)
+{
+    static const char *const keys[] = {"j/a", "j/b", "j/b1", "j/b2", "j/c"};
+    for (size_t i = 0; i < sizeof keys / sizeof *keys; i++) store(keys[i], "{}");
+
+    const struct slice b = slice_of("b");
+    expect_ids(ROWS("json", .prefix = b, .count = 2), "bb1+");
+    expect_ids(ROWS("json", .prefix = b, .after = slice_of("b1")), "b2");
+    expect_ids(ROWS("json", .prefix = b, .after = slice_of("0")), "bb1b2");
+    expect_ids(ROWS("json", .prefix = b, .reverse = true), "b2b1b");
+
+    ck_assert_int_eq(direct_method(&machine, KIND_LIST_ROWS, ROWS("view", .prefix = b)), LOCKSTEP_MALFORMED);
+    ck_assert_int_eq(direct_method(&machine, KIND_LIST_ROWS, ROWS("json", .index = b)), LOCKSTEP_NO_SUCH_NAME);
+}
+
 TEST(wrong_requests_are_rejected)
 {
     const struct slice id = slice_of("a");

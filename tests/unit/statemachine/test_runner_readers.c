@@ -645,6 +645,19 @@ TEST_LOOP(the_pages_of_an_export_show_one_state_until_its_reader_is_freed, 0, 2)
     ck_assert(!answer.is_deferred && answer.reply.index == 4);
 }
 
+/* Like a runtime of 0.6.0, the counter ignores the options. */
+TEST(a_page_that_ignores_a_selection_is_replaced_by_a_rejection)
+{
+    const struct slice a = slice_of("a");
+    const struct pb_list_rows_request requests[] = {{}, {.prefix = a}, {.index = a}, {.flat = true}};
+    enable_exports();
+
+    for (size_t i = 0; i < sizeof requests / sizeof *requests; i++) {
+        ask_page(i + 1, "short", requests[i]);
+        ck_assert_int_eq(answer.reply.code, i == 0 ? 0 : LOCKSTEP_MALFORMED);
+    }
+}
+
 TEST(exports_wait_for_each_other_but_delay_no_long_query)
 {
     enable_exports();

@@ -15,13 +15,19 @@
 /* A row has up to 100 levels below its own, and the message in an Any may have as many again. A message takes up to two
  * levels of JSON, of which row_json.c accepts 1,000. */
 enum { JSON_NESTING_MAX = 500 };
+enum { JSON_SPARE_BYTES = 32 << 10 }; /* that "@bytes" leaves for the rest of a reply, so that it never costs a row */
 enum { NANOS_PER_SECOND = 1000000000, SECONDS_PER_DAY = 86400 };
 
-#define JSON_MALFORMED "the bytes are not such a message"
+/* No library can parse a row with this problem, so it is an error. Any other problem only makes a field unknown. */
+static const char json_corrupt[] = "the bytes are not such a message";
+
+#define JSON_MALFORMED "a value does not have the type of its field"
 
 struct printer {
     struct slice descriptors;
     struct buffer *to;
+    bool is_flat;
+    bool has_nested_unknown;
     unsigned depth;
     const char *problem;
 };
@@ -84,22 +90,35 @@ static void printer_base64(struct printer *printer, struct slice bytes)
     printer_text(printer, "\"");
 }
 
+/* A string would turn the whole column into text. Parsers read 1e999 as infinity, and SQLite stores NaN as null, too. */
+static void printer_non_finite(struct printer *printer, double number)
+{
+    if (isnan(number))
+        printer_text(printer, printer->is_flat ? "null" : "\"NaN\"");
+    else if (printer->is_flat)
+        printer_text(printer, number < 0 ? "-1e999" : "1e999");
+    else
+        printer_text(printer, number < 0 ? "\"-Infinity\"" : "\"Infinity\"");
+}
+
 /* Like libprotobuf, use the short precision if that gives the number back. */
 static void printer_real(struct printer *printer, double number, bool is_float)
 {
-    if (isnan(number)) {
-        printer_text(printer, "\"NaN\"");
-    } else if (isinf(number)) {
-        printer_text(printer, number < 0 ? "\"-Infinity\"" : "\"Infinity\"");
-    } else {
-        char text[32];
-        snprintf(text, sizeof text, "%.*g", is_float ? FLT_DIG : DBL_DIG, number);
-
-        const double parsed = is_float ? (double)strtof(text, NULL) : strtod(text, NULL);
-        if (islessgreater(parsed, number))
-            snprintf(text, sizeof text, "%.*g", is_float ? FLT_DECIMAL_DIG : DBL_DECIMAL_DIG, number);
-        printer_text(printer, text);
+    if (!isfinite(number)) {
+        printer_non_finite(printer, number);
+        return;
     }
+
+    char text[32];
+    snprintf(text, sizeof text, "%.*g", is_float ? FLT_DIG : DBL_DIG, number);
+
+    const double parsed = is_float ? (double)strtof(text, NULL) : strtod(text, NULL);
+    if (islessgreater(parsed, number))
+        snprintf(text, sizeof text, "%.*g", is_float ? FLT_DECIMAL_DIG : DBL_DECIMAL_DIG, number);
+    printer_text(printer, text);
+
+    /* SQLite would divide a number without a point as an integer. */
+    if (printer->is_flat && strpbrk(text, ".e") == NULL) printer_text(printer, ".0");
 }
 
 static void printer_enum(struct printer *printer, struct slice type_name, int32_t value)
@@ -113,7 +132,7 @@ static void printer_enum(struct printer *printer, struct slice type_name, int32_
     else if (name.size > 0)
         printer_string(printer, name);
     else
-        (void)buffer_print(printer->to, "%" PRId32, value);
+        (void)buffer_print(printer->to, printer->is_flat ? "\"%" PRId32 "\"" : "%" PRId32, value);
 }
 
 static enum lockstep_wire_type printer_wire_type(enum message_kind kind)
@@ -142,6 +161,7 @@ static void printer_value(struct printer *printer, const struct message_field *f
         double as_double;
         float as_float;
     } real = {bits};
+    const char *quote = printer->is_flat ? "" : "\"";
     if (value.number != 0 && value.type != printer_wire_type(field->kind)) printer_fail(printer, JSON_MALFORMED);
 
     switch (field->kind) {
@@ -153,10 +173,10 @@ static void printer_value(struct printer *printer, const struct message_field *f
     case MESSAGE_UINT32:
     case MESSAGE_FIXED32: (void)buffer_print(printer->to, "%" PRIu32, (uint32_t)bits); break;
     case MESSAGE_INT64:
-    case MESSAGE_SFIXED64: (void)buffer_print(printer->to, "\"%" PRId64 "\"", (int64_t)bits); break;
-    case MESSAGE_SINT64: (void)buffer_print(printer->to, "\"%" PRId64 "\"", zigzag); break;
+    case MESSAGE_SFIXED64: (void)buffer_print(printer->to, "%s%" PRId64 "%s", quote, (int64_t)bits, quote); break;
+    case MESSAGE_SINT64: (void)buffer_print(printer->to, "%s%" PRId64 "%s", quote, zigzag, quote); break;
     case MESSAGE_UINT64:
-    case MESSAGE_FIXED64: (void)buffer_print(printer->to, "\"%" PRIu64 "\"", bits); break;
+    case MESSAGE_FIXED64: (void)buffer_print(printer->to, "%s%" PRIu64 "%s", quote, bits, quote); break;
     case MESSAGE_BOOL: printer_text(printer, bits != 0 ? "true" : "false"); break;
     case MESSAGE_STRING: printer_string(printer, message_bytes(value)); break;
     case MESSAGE_BYTES: printer_base64(printer, message_bytes(value)); break;
@@ -178,7 +198,7 @@ static void printer_packed(struct printer *printer, const struct message_field *
         const bool is_read = item.type == LOCKSTEP_WIRE_VARINT
                                  ? lockstep_wire_take_varint(&wire, &item.value)
                                  : lockstep_wire_take_fixed(&wire, fixed_bytes, &item.value);
-        if (!is_read) printer_fail(printer, JSON_MALFORMED);
+        if (!is_read) printer_fail(printer, json_corrupt);
 
         printer_separate(printer);
         printer_value(printer, field, item);
@@ -191,10 +211,10 @@ static void printer_map_entry(struct printer *printer, const struct message_type
     struct message_field value;
     if (!message_field_find(type, 1, &key) || !message_field_find(type, 2, &value)) return;
 
-    /* A key is always a string, which a 64-bit number is already. */
+    /* A key is always a string, which a 64-bit number is already in the API's JSON. */
     const bool is_wide = printer_wire_type(key.kind) == LOCKSTEP_WIRE_FIXED64 || key.kind == MESSAGE_INT64 ||
                          key.kind == MESSAGE_UINT64 || key.kind == MESSAGE_SINT64;
-    const char *quote = key.kind == MESSAGE_STRING || is_wide ? "" : "\"";
+    const char *quote = key.kind == MESSAGE_STRING || (is_wide && !printer->is_flat) ? "" : "\"";
 
     printer_separate(printer);
     printer_text(printer, quote);
@@ -225,11 +245,37 @@ static void printer_repeated(struct printer *printer, const struct message_field
     printer_text(printer, is_map ? "}" : "]");
 }
 
+/* A message that is scattered over several occurrences of its field consists of all of them. */
+static void printer_nested(struct printer *printer, const struct message_field *field, struct slice message)
+{
+    struct lockstep_wire wire = lockstep_wire_of(message.data, message.size);
+    struct slice whole = slice_of("");
+    struct buffer joined;
+    buffer_open(&joined, message.size + 1);
+
+    for (struct lockstep_wire_field part; message_next(&wire, field->number, &part);) {
+        if (part.type != LOCKSTEP_WIRE_BYTES) printer_fail(printer, JSON_MALFORMED);
+        if (whole.size == 0) {
+            whole = message_bytes(part);
+            continue;
+        }
+
+        if (buffer_count(&joined) == 0) (void)buffer_append(&joined, whole.data, whole.size);
+        (void)buffer_append(&joined, message_bytes(part).data, message_bytes(part).size);
+    }
+
+    printer->to->incomplete |= joined.incomplete;
+    printer_message(printer, field->type, buffer_count(&joined) > 0 ? slice_of_buffer(&joined) : whole);
+    buffer_close(&joined);
+}
+
 /* Print the value of a field without its name, even if it is not set. */
 static void printer_field(struct printer *printer, const struct message_field *field, struct slice message)
 {
     if (field->is_repeated)
         printer_repeated(printer, field, message);
+    else if (field->kind == MESSAGE_NESTED)
+        printer_nested(printer, field, message);
     else
         printer_value(printer, field, message_last(message, field->number));
 }
@@ -248,29 +294,131 @@ static bool printer_next_field(struct printer *printer, const struct message_typ
         if (item.number > previous && item.number < lowest && message_field_find(type, item.number, field))
             lowest = item.number;
 
-    if (rc != 0) printer_fail(printer, JSON_MALFORMED);
+    if (rc != 0) printer_fail(printer, json_corrupt);
     return lowest != UINT32_MAX && printer->problem == NULL;
+}
+
+static void printer_first_enum_value(struct printer *printer, struct slice type_name)
+{
+    struct message_type type;
+    if (!printer_find_type(printer, type_name, &type)) return;
+
+    struct lockstep_wire values = lockstep_wire_of(type.descriptor.data, type.descriptor.size);
+    struct message_enum_value first = {0};
+    (void)message_enum_next(&values, &first);
+    printer_enum(printer, type_name, first.number);
+}
+
+/* A field that can be unset has no value, except that proto2 gives most of them a default. Descriptors have the default
+ * of a bytes field with the escapes of C, which are not decoded here. */
+static void printer_unset(struct printer *printer, const struct message_field *field)
+{
+    const struct slice text = field->default_text;
+    const bool has_escapes = field->kind == MESSAGE_BYTES && memchr(text.data, '\\', text.size) != NULL;
+    char number[64];
+    snprintf(number, sizeof number, "%.*s", SLICE_WHOLE(text));
+
+    if (!message_field_has_default(field) || field->kind == MESSAGE_GROUP || has_escapes)
+        printer_text(printer, "null");
+    else if (text.size == 0 && field->kind == MESSAGE_ENUM)
+        printer_first_enum_value(printer, field->type);
+    else if (text.size == 0)
+        printer_value(printer, field, (struct lockstep_wire_field){0});
+    else if (field->kind == MESSAGE_STRING || field->kind == MESSAGE_ENUM)
+        printer_string(printer, text);
+    else if (field->kind == MESSAGE_BYTES)
+        printer_base64(printer, text);
+    else if (field->kind == MESSAGE_DOUBLE || field->kind == MESSAGE_FLOAT)
+        printer_real(printer, strtod(number, NULL), false);
+    else
+        printer_text(printer, number);
+}
+
+static void printer_name(struct printer *printer, struct slice name)
+{
+    printer_separate(printer);
+    printer_string(printer, name);
+    printer_text(printer, ":");
+}
+
+/* Copy the occurrences of a field to `unknown`. If `number` is 0, copy the fields that the type lacks. */
+static void printer_set_aside(struct printer *printer, const struct message_type *type, uint32_t number,
+                              struct slice message, struct buffer *unknown)
+{
+    struct lockstep_wire wire = lockstep_wire_of(message.data, message.size);
+    struct lockstep_wire_field item;
+    struct message_field known;
+
+    int rc;
+    for (const uint8_t *begin = wire.at; (rc = lockstep_wire_next(&wire, &item)) == 1; begin = wire.at)
+        if (number != 0 ? item.number == number : !message_field_find(type, item.number, &known))
+            (void)buffer_append(unknown, begin, (size_t)(wire.at - begin));
+
+    if (rc != 0) printer_fail(printer, json_corrupt);
+}
+
+/* Print a field with its name. One that has no JSON form, such as a Timestamp out of range, counts as unknown. */
+static void printer_member(struct printer *printer, const struct message_field *field, struct slice message,
+                           struct buffer *unknown)
+{
+    const struct lockstep_wire_field last = message_last(message, field->number);
+    const bool is_default = !field->is_repeated && !field->has_presence && last.value == 0 && last.count == 0;
+    if (is_default && !printer->is_flat) return;
+
+    const size_t before = buffer_count(printer->to);
+    printer_name(printer, field->name);
+    if (last.number == 0 && !field->is_repeated && field->has_presence)
+        printer_unset(printer, field);
+    else
+        printer_field(printer, field, message);
+    if (printer->problem == NULL || printer->problem == json_corrupt) return;
+
+    printer->problem = NULL;
+    buffer_truncate(printer->to, before);
+    printer_set_aside(printer, NULL, field->number, message, unknown);
+    if (printer->is_flat) {
+        printer_name(printer, field->name);
+        printer_text(printer, "null");
+    }
+}
+
+static void printer_unknown(struct printer *printer, struct slice fields)
+{
+    if (fields.size == 0) return;
+
+    printer_name(printer, slice_of("@unknown"));
+    printer_base64(printer, fields);
+    printer->has_nested_unknown |= printer->depth > 1;
 }
 
 static void printer_fields(struct printer *printer, const struct message_type *type, struct slice message)
 {
-    for (struct message_field field = {0}; printer_next_field(printer, type, message, &field);) {
-        const struct lockstep_wire_field last = message_last(message, field.number);
-        if (!field.is_repeated && !field.has_presence && last.value == 0 && last.count == 0) continue;
+    struct lockstep_wire declarations = lockstep_wire_of(type->descriptor.data, type->descriptor.size);
+    struct message_field field = {0};
+    struct buffer unknown;
+    buffer_open(&unknown, message.size + 1);
+    printer_set_aside(printer, type, 0, message, &unknown);
 
-        printer_separate(printer);
-        printer_string(printer, field.name);
-        printer_text(printer, ":");
-        printer_field(printer, &field, message);
-    }
+    while (printer->problem == NULL && (printer->is_flat ? message_field_next(type, &declarations, &field)
+                                                         : printer_next_field(printer, type, message, &field)))
+        printer_member(printer, &field, message, &unknown);
+
+    printer_unknown(printer, slice_of_buffer(&unknown));
+    printer->to->incomplete |= unknown.incomplete;
+    buffer_close(&unknown);
 }
 
 /* --- the well-known types --- */
 
-/* A fraction has 0, 3, 6 or 9 digits. */
+/* A fraction has 0, 3, 6 or 9 digits. Only those of one length can be compared as text. */
 static void printer_nanos(struct printer *printer, int64_t nanos)
 {
     int digits = 9;
+    if (printer->is_flat) {
+        (void)buffer_print(printer->to, ".%0*" PRId64, digits, nanos);
+        return;
+    }
+
     for (; nanos != 0 && nanos % 1000 == 0; nanos /= 1000) digits -= 3;
     if (nanos != 0) (void)buffer_print(printer->to, ".%0*" PRId64, digits, nanos);
 }
@@ -320,9 +468,10 @@ static void printer_duration(struct printer *printer, const struct message_type 
     (void)type;
     if (llabs(nanos) >= NANOS_PER_SECOND) printer_fail(printer, "a Duration is out of range");
 
-    (void)buffer_print(printer->to, "\"%s%" PRIu64, seconds < 0 || nanos < 0 ? "-" : "", whole);
+    if (!printer->is_flat) printer_text(printer, "\"");
+    (void)buffer_print(printer->to, "%s%" PRIu64, seconds < 0 || nanos < 0 ? "-" : "", whole);
     printer_nanos(printer, llabs(nanos));
-    printer_text(printer, "s\"");
+    if (!printer->is_flat) printer_text(printer, "s\"");
 }
 
 /* The paths are joined with commas, and written in lower camel case. */
@@ -398,7 +547,7 @@ static void printer_any(struct printer *printer, const struct message_type *type
     const struct slice url = message_bytes(message_last(message, 1));
     const struct slice packed = message_bytes(message_last(message, 2));
     (void)type;
-    if (url.size == 0) {
+    if (url.size + packed.size == 0) {
         printer_text(printer, "{}");
         return;
     }
@@ -409,13 +558,19 @@ static void printer_any(struct printer *printer, const struct message_type *type
     printer_string(printer, url);
 
     struct message_type packed_type;
-    if (printer_find_special(name) != NULL) {
+    if (!message_type_find(printer->descriptors, name, &packed_type)) {
+        printer_unknown(printer, packed);
+        printer->has_nested_unknown = true; /* no parser knows the type, even if the message is empty */
+    } else if (printer_find_special(name) != NULL) {
         printer_text(printer, ",\"value\":");
         printer_message(printer, name, packed);
-    } else if (printer_find_type(printer, name, &packed_type)) {
+    } else {
         printer_fields(printer, &packed_type, packed);
     }
     printer_text(printer, "}");
+
+    /* A library does not parse the content together with the row. */
+    if (printer->problem == json_corrupt) printer->problem = JSON_MALFORMED;
 }
 
 /* --- messages --- */
@@ -438,10 +593,20 @@ static void printer_message(struct printer *printer, struct slice type_name, str
     printer->depth--;
 }
 
-const char *message_json_print(struct slice descriptors, struct slice type, struct slice message, struct buffer *to)
+const char *message_json_print(struct slice descriptors, struct slice type, struct slice message,
+                               enum message_json_style style, struct buffer *to)
 {
-    struct printer printer = {.descriptors = descriptors, .to = to};
+    struct printer printer = {.descriptors = descriptors, .to = to, .is_flat = style == MESSAGE_JSON_FLAT};
     printer_message(&printer, type, message);
+
+    const bool has_space =
+        !to->incomplete && buffer_count(to) + (message.size / 3 + 1) * 4 + JSON_SPARE_BYTES < to->limit_bytes;
+    if (style == MESSAGE_JSON_RELOADABLE && printer.has_nested_unknown && printer.problem == NULL && has_space) {
+        buffer_truncate(to, buffer_count(to) - 1); /* the closing brace */
+        printer_name(&printer, slice_of("@bytes"));
+        printer_base64(&printer, message);
+        printer_text(&printer, "}");
+    }
 
     if (to->incomplete) printer_fail(&printer, "the JSON is too large");
     return printer.problem;

@@ -79,7 +79,8 @@ struct table_engine {
     const void *decoded; /* the row that lockstep_table_put() is passing to lockstep_put(); otherwise NULL */
 
     /* During tables_browse(). */
-    const struct lockstep_table_spec *browsed;
+    const struct lockstep_table_spec *browsed; /* otherwise NULL */
+    const struct pb_list_rows_request *browse_request;
     struct buffer json;
 
     /* For the dry run. */
@@ -170,7 +171,14 @@ const struct index_forecast *tables_forecast(void *machine);
 
 /* --- browse.c --- */
 
-/* Offer the tables and their rows as JSON, in the open call. */
-void tables_browse(struct managed *managed, struct lockstep_page *page);
+/* Offer the tables and their rows as JSON, in the open call. A page of an index adds its `next` to the reply. */
+void tables_browse(struct managed *managed, struct lockstep_page *page, const struct pb_list_rows_request *request);
+
+/* The index of the table that tables_browse() is offering; NULL = there is no such index, or no such table. */
+const struct lockstep_index_spec *tables_browsed_index(const struct managed *managed, struct slice name);
+
+/* Add the type and the indexes of that table, if there is one. The summary then points into `names`. */
+void tables_describe_browsed(const struct managed *managed, struct pb_table_summary *summary,
+                             struct slice names[LOCKSTEP_INDEXES_MAX]);
 
 #endif
