@@ -327,13 +327,14 @@ class Data(PageCase):
 
         self.turn("#next", f"c{HOSTILE}")
         view = self.see(lambda view: view.disabled == ["Next"], "data-hostile")
-        self.assertIn(f'{json.dumps([HOSTILE])} null {2**64 - 1} {{"$date":{{}}}} WWW', view.listing)
-        self.assertIn(f" {'W' * 9000} d cannot be shown as a JSON object: {HOSTILE}", view.listing)
+        others = json.dumps(hostile | {"toString": str(2**64 - 1)}, separators=(",", ":"))
+        error = f"cannot be shown as a JSON object: {HOSTILE}"
+        self.assertEqual(view.listing, f"Id customer cents placed c{HOSTILE} {others} d {error}")
         self.assertEqual((view.images, view.links), (0, []))
         self.turn("#previous", "a00")
 
-        self.filter_by("a")
-        self.see(lambda view: view.listing == "documents/a does not exist")
+        self.filter_by("a2")
+        self.see(lambda view: view.listed == ["a20", "a21", "a22", "a23"])
 
         self.browser.do("fill", "#source", "keys")
         self.see(lambda view: view.listing.startswith("Key Value Size a00"))
@@ -341,10 +342,38 @@ class Data(PageCase):
         self.filter_by(r"b\x00")
         self.see(lambda view: view.listed == [r"b\x00\xff&+%"])
 
+    def test_an_index_is_paged_and_its_rows_show_their_defaults(self):
+        sources = [settings.SOURCE / "tests/bench" / name for name in ("catalog.c", "catalog.proto")]
+        plugin = f"{self.directory}/catalog.so"
+        built = process.run([settings.PROGRAM, "machine", "build", *sources, "--flags=-DINDEXED -O0", "--out", plugin])
+        self.assertEqual(built[0], 0, built)
+        node = self.cluster(nodes=1, machine=plugin).start().leader()
+        for number in range(30):
+            node.write(b"put row/a%02d \x12\x01x" % number)
+        node.write(b"put row/b \x12\x01y")
+
+        self.browser.do("open", f"{page_of(node)}#source=index/row/text")
+        self.see(lambda view: view.listing.startswith("Id id text number a00 x 0 a01"))
+        self.turn("#next", "a25")
+        self.filter_by("y")
+        self.see(lambda view: view.listed == ["b"])
+
+    def test_a_tuple_is_readable_and_stays_in_view_beside_many_fields(self):
+        node = self.documents().start().leader()
+        row = json.dumps({f"field{number}": "W" * 20 for number in range(12)}).encode()
+        for key in (b"sada\0n" + (7).to_bytes(8), b"sbob\0"):
+            node.write(key + b"|" + row)
+
+        self.browser.do("open", f"{page_of(node)}#source=table/documents")
+        self.see(lambda view: view.listed == [r'\("ada",7)', r'\("bob")'], "data-wide")
+        self.assertEqual(self.browser.do("leftAfterScrolling", "#listing", "tbody th"), 0)
+        self.filter_by(r'\("ada")')
+        self.see(lambda view: view.listed == [r'\("ada",7)'])
+
     def test_paging_recovers_from_an_outage_and_a_clipped_value_says_so(self):
         node = self.documents().start().leader()
         for number in range(25):
-            node.write(b"a%02d|{}" % number)
+            node.write(b'a%02d|{"short":"","long":""}' % number)
         node.write(b'b|{"short":"x","long":"%s"}' % (b"W" * 120))
 
         self.browser.do("open", f"{page_of(node)}?utm=1#source=table/documents")

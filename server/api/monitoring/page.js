@@ -966,7 +966,7 @@ const CONTENTS = 'The contents of the state';
 // That returns a failure of read(), or { items, next }.
 // An item has the fixed cells, and may have fields or an error.
 let sources = [];
-let browsed = {}; // the selection, the cursors of the pages up to the current one, that page, and isReading
+let browsed = {}; // the selection, the cursors of the pages up to the current one, that page, fieldNames and isReading
 
 // Keys, ids and values can have any bytes. The node sends them as NAME if they are UTF-8, and otherwise as NAME_base64.
 const binaryOf = (object, name) => (name in object ? utf8Of(object[name]) : atob(object[`${name}_base64`]));
@@ -990,23 +990,49 @@ function pairValueText(pair) {
 const unescaped = (text) =>
   utf8Of(text).replace(/\\x([\da-fA-F]{2})/g, (_, digits) => String.fromCharCode(parseInt(digits, 16)));
 
-const tableSource = ({ name, rows: rowCount, uncounted }) => ({
-  id: `table/${name}`,
-  label: uncounted ? name : `${name} (${count(rowCount)})`,
-  hint: 'Id',
-  titles: ['Id'],
-  async readPage(id, after) {
-    const query = `table=${inUrl(utf8Of(name))}&id=${inUrl(unescaped(id))}&after_base64=${btoa(after)}`;
-    const { value, ...failure } = await read(`state/rows?${query}&count=${PAGE_ROWS}`, CONTENTS);
-    if (!value) return failure;
+// The state machine prints every field of a protobuf message if `flat` is set, so all rows have the same ones.
+async function readRows({ name, type }, query) {
+  const path = `state/rows?table=${inUrl(utf8Of(name))}${type ? '&flat=true' : ''}&${query}&count=${PAGE_ROWS}`;
+  const { value, ...failure } = await read(path, CONTENTS);
+  if (!value) return failure;
 
-    const items = value.rows.map((row) => ({ cells: [escaped(row, 'id')], fields: row.row, error: row.error }));
-    for (const { cells, fields } of items) {
-      if (fields && fieldText(fields.id) === cells[0]) delete fields.id; // the first column shows the same
-    }
-    return { items, next: value.more && binaryOf(value.rows.at(-1), 'id') };
+  const itemOf = (row) => ({
+    cells: [row.tuple ? escapeText(row.tuple) : escaped(row, 'id')],
+    fields: row.row,
+    error: row.error,
+  });
+  return { items: value.rows.map(itemOf), next: value.more && (value.next ?? binaryOf(value.rows.at(-1), 'id')) };
+}
+
+// A filter that begins like a tuple selects the ids with these first parts.
+function idParameter({ seeks_prefix }, filter) {
+  if (seeks_prefix && filter.startsWith('\\(')) return `equal=${inUrl(unescaped(filter))}`;
+  return `${seeks_prefix ? 'prefix' : 'id'}=${inUrl(unescaped(filter))}`;
+}
+
+const tableSource = (summary) => ({
+  id: `table/${summary.name}`,
+  label: summary.uncounted ? summary.name : `${summary.name} (${count(summary.rows)})`,
+  hint: summary.seeks_prefix ? 'Id prefix' : 'Id',
+  titles: ['Id'],
+  readPage: (filter, after) => readRows(summary, `${idParameter(summary, filter)}&after_base64=${btoa(after)}`),
+});
+
+const indexSource = (summary, index) => ({
+  id: `index/${summary.name}/${index}`,
+  label: `${summary.name} by ${index}`,
+  hint: 'Key: ada, 7 or ["ada",7]',
+  titles: ['Id'],
+  readPage(key, token) {
+    const equal = key ? `&equal=${inUrl(unescaped(key))}` : '';
+    return readRows(summary, `index=${inUrl(utf8Of(index))}${equal}&after=${inUrl(token)}`);
   },
 });
+
+const sourcesOfTable = (summary) => [
+  tableSource(summary),
+  ...(summary.indexes ?? []).map((index) => indexSource(summary, index)),
+];
 
 const KEY_SOURCE = {
   id: 'keys',
@@ -1052,7 +1078,7 @@ async function readSources() {
   if (!overview.application.managed) return { value: wholeApplication().types.map(entitySource) };
 
   const { value, ...failure } = await read('state/tables', CONTENTS);
-  return value ? { value: [...value.tables.map(tableSource), KEY_SOURCE] } : failure;
+  return value ? { value: [...value.tables.flatMap(sourcesOfTable), KEY_SOURCE] } : failure;
 }
 
 // TypeScript's dates and bigints are shown without their tags.
@@ -1077,26 +1103,36 @@ function markClippedValues() {
   }
 }
 
-// Each field gets a column. If the rows have too many different fields, one column has each row's JSON.
-function listingColumns({ titles }, items) {
+const repeatsId = ({ cells, fields }, name) => name === 'id' && fieldText(fields.id) === cells[0];
+const fieldNamesOf = (item) => Object.keys(item.fields ?? {}).filter((name) => !repeatsId(item, name));
+
+// The first page with rows decides which fields get a column, so that the columns stay as they are on later pages.
+function chooseFieldNames(items) {
+  if (!items?.some(({ fields }) => fields)) return undefined;
+
+  const names = [...new Set(items.flatMap(fieldNamesOf))].filter((name) => name !== '@unknown');
+  return names.slice(0, FIELD_COLUMNS_MAX);
+}
+
+// The last column has no title. It shows a row's error, or its fields that have no column.
+function listingColumns({ titles }, names) {
   const fixed = titles.map((title, i) => ({ title, text: ({ cells }) => cells[i] }));
-  const errors = items.some(({ error }) => error)
-    ? [{ title: 'Error', text: ({ error }) => error && escapeLines(error) }]
-    : [];
-
-  const names = [...new Set(items.flatMap(({ fields = {} }) => Object.keys(fields)))];
-  if (names.length > FIELD_COLUMNS_MAX)
-    return [...fixed, ...errors, { title: 'Fields', text: ({ fields }) => jsonText(fields) }];
-
   const columnOf = (name) => ({
     title: escapeText(name),
     text: ({ fields = {} }) => Object.hasOwn(fields, name) && fieldText(fields[name]),
   });
-  return [...fixed, ...errors, ...names.map(columnOf)];
+
+  function restOf(item) {
+    if (item.error) return escapeLines(item.error);
+
+    const others = fieldNamesOf(item).filter((name) => !names.includes(name));
+    return others.length > 0 && jsonText(Object.fromEntries(others.map((name) => [name, item.fields[name]])));
+  }
+  return [...fixed, ...names.map(columnOf), { title: '', text: restOf }];
 }
 
-function listingTable(source, items) {
-  const columns = listingColumns(source, items);
+function listingTable(source, items, fieldNames = []) {
+  const columns = listingColumns(source, fieldNames);
   const dataCell = (title, text) => html('td', {}, text && [span('narrow soft', valueBox(title)), valueBox(text)]);
   const row = (item) =>
     html(
@@ -1111,7 +1147,7 @@ function listingTable(source, items) {
 }
 
 function drawData() {
-  const { source, cursors = [], page } = browsed;
+  const { source, cursors = [], page, fieldNames } = browsed;
   byId('data').classList.toggle('closed', sources.length === 0);
   byId('previous').disabled = cursors.length < 2;
   byId('next').disabled = !page.next;
@@ -1121,7 +1157,7 @@ function drawData() {
   const hasItems = page.items?.length > 0;
   update(
     byId('listing'),
-    hasItems ? listingTable(source, page.items) : html('p', { class: 'soft' }, note),
+    hasItems ? listingTable(source, page.items, fieldNames) : html('p', { class: 'soft' }, note),
     page.isOutage && html('p', { class: 'soft' }, 'Trying again…'),
   );
   markClippedValues();
@@ -1136,7 +1172,8 @@ async function turnTo(cursors) {
 
   const page = await request.source.readPage(request.filter, cursors.at(-1));
   if (browsed !== request) return;
-  browsed = { ...request, cursors, page, isReading: false };
+  const fieldNames = request.fieldNames ?? chooseFieldNames(page.items);
+  browsed = { ...request, cursors, page, fieldNames, isReading: false };
   drawData();
 }
 

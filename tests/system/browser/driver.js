@@ -153,6 +153,16 @@ const actions = {
   back: async () => void (await page.goBack()),
   reload: async () => void (await page.reload()),
   narrow: () => resize(NARROW),
+  // Scrolls a box to its right end, and returns how far an element in it is from the box's left edge.
+  leftAfterScrolling: (box, selector) =>
+    page.$eval(
+      box,
+      (outer, inner) => {
+        outer.scrollLeft = outer.scrollWidth;
+        return Math.round(outer.querySelector(inner).getBoundingClientRect().left - outer.getBoundingClientRect().left);
+      },
+      selector,
+    ),
   press: (key) => page.keyboard.press(key),
   // Looks for overflows at both widths. With a stem, also writes screenshots.
   async layOut(stem) {
