@@ -106,6 +106,10 @@ class Benchmarks(Case):
         out = self.bench("migration", "--rows 2000 --nodes 1")
         self.check_rows(out, "typescript", "entities")
 
+    def test_export_measures_selections_and_memory(self):
+        out = self.bench("export", "--rows 5000 --dir", self.directory)
+        self.check_rows(out, "by a prefix", "by an index", "all rows, HTTP", "memory of the command")
+
     @needs("etcd", "sql")
     def test_queries_compares_two_builds(self):
         arguments = "--only throughput,hold,instructions,lists --rows 1000 --rounds 1 --seconds 0.1 --mb 5 --stores new"
