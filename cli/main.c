@@ -45,8 +45,10 @@ static int no_such_command(const struct cli *cli, char **argv, int argc)
     /* Only extensions have commands that begin with these words, but the advice applies to every build. */
     snprintf(given, sizeof given, "%.60s %.60s", argv[0], argc > 1 ? argv[1] : "");
     if (argc > 1 && strcmp(argv[0], "export") == 0)
-        return cli_fail(cli, EXIT_USAGE, given, "'lockstep help' lists all commands",
-                        "to export a table, run 'lockstep list %.60s --export'", argv[1][0] == '-' ? "TABLE" : argv[1]);
+        return cli_fail(
+            cli, EXIT_USAGE, given, "'lockstep help' lists all commands",
+            "to export a table, run 'lockstep list %.60s --export'; for all tables, 'lockstep list --export --out DIR'",
+            argv[1][0] == '-' ? "TABLE" : argv[1]);
     if (argc > 1 && strcmp(argv[0], "import") == 0)
         return cli_fail(cli, EXIT_USAGE, given, "'lockstep help' lists all commands",
                         "to load rows, pass one command per line to 'lockstep propose -'");

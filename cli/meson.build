@@ -84,6 +84,8 @@ lib_cli = static_library(
   'state/ask.c',
   'state/dead_letters.c',
   'state/entity_client.c',
+  'state/export_directory.c',
+  'state/export_line.c',
   'state/jobs.c',
   'state/list.c',
   'state/state.c',

@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "clients/c/call.h"
+#include "statemachine/records/key_text.h"
 
 /* --- commands --- */
 
@@ -156,9 +157,46 @@ void pair_print(FILE *to, const struct pb_stored_pair *pair, uint64_t now_ns)
     timer_print(to, pair->due_ns, now_ns);
 }
 
+bool shown_id_read(const char *text, char *to, size_t capacity, struct slice *ret)
+{
+    struct lockstep_key key;
+    if (!key_text_read_tuple(slice_of(text), &key)) return shown_word_read(text, to, capacity, ret);
+    if (key.count > capacity) return false;
+
+    *ret = slice_of_bytes(memcpy(to, key.bytes, key.count), key.count);
+    return true;
+}
+
+bool shown_row_key_read(const char *text, char *to, size_t capacity, struct slice *ret)
+{
+    const char *slash = strstr(text, "/" KEY_TEXT_OPENING);
+    if (shown_word_read(text, to, capacity, ret)) return true;
+    if (slash == NULL) return false;
+
+    const size_t table_bytes = (size_t)(slash + 1 - text);
+    if (table_bytes > capacity || !shown_id_read(slash + 1, to + table_bytes, capacity - table_bytes, ret))
+        return false;
+
+    *ret = slice_of_bytes(memcpy(to, text, table_bytes), table_bytes + ret->size);
+    return true;
+}
+
+static void row_id_print(FILE *to, struct slice id)
+{
+    struct buffer tuple;
+    buffer_open(&tuple, SIZE_MAX / 4);
+    if (key_text_is_tuple(id)) key_text_write(id, &tuple);
+
+    if (buffer_count(&tuple) > 0 && !tuple.incomplete)
+        word_print(to, "", slice_of_buffer(&tuple));
+    else
+        address_print(to, "", id);
+    buffer_close(&tuple);
+}
+
 void row_print(FILE *to, const struct pb_table_row *row)
 {
-    address_print(to, "", row->id);
+    row_id_print(to, row->id);
     word_print(to, "  ", row->row.size > 0 ? row->row : row->error);
 }
 

@@ -29,6 +29,10 @@ struct lockstep_result entity_text_result(uint32_t kind, const struct lockstep_r
 /* Read an event of a state machine of entities. false = the event is not about an entity. */
 bool entity_event_read(struct slice name, struct slice data, struct pb_entity *ret);
 
+/* Like shown_word_read(), but also read the tuple that row_print() prints: in an id, or after the table in TABLE/ID. */
+bool shown_id_read(const char *text, char *to, size_t capacity, struct slice *ret);
+bool shown_row_key_read(const char *text, char *to, size_t capacity, struct slice *ret);
+
 /* --- printing; no function ends the line --- */
 
 /* The two largest units of a time, rounded up to a second: 14m48s. */
@@ -44,8 +48,9 @@ void entity_text_print_fields(FILE *to, struct slice fields);
 /* order/42  placed  customer=7 cents=1999  timer in 14m48s
  * now_ns  the time since 1970 from which the timer is counted */
 void entity_print(FILE *to, const struct pb_entity *entity, uint64_t now_ns);
-/* job 3-1766740000000-354 of order/42: charge cents=1999 */
+/* \(7,"ada")  {"cents":1999} */
 void row_print(FILE *to, const struct pb_table_row *row);
+/* job 3-1766740000000-354 of order/42: charge cents=1999 */
 void job_print(FILE *to, const struct pb_job *job);
 /* dead letter 6, 3 times: charged payment=5150 from order/42 to customer/7: there is no type customer */
 void dead_letter_print(FILE *to, const struct pb_dead_letter *dead_letter);

@@ -456,7 +456,7 @@ int search_key(struct past *past, const char *key)
     if (machine->info.type_count == 0 && !machine->info.finds_keys)
         return cli_fail(cli, EXIT_USAGE, "--key", "--query shows each change of a query's answer",
                         "lockstep cannot see the keys of this state machine");
-    if (!shown_word_read(key, bytes, sizeof bytes, &watched) || watched.size == 0)
+    if (!shown_row_key_read(key, bytes, sizeof bytes, &watched) || watched.size == 0)
         return cli_fail(cli, EXIT_USAGE, "--key", KEY_ADVICE, "'%.60s' is not a key", key);
 
     /* A key or a row of a managed state is read directly. An entity is watched through a Show query. */

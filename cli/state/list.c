@@ -3,23 +3,27 @@
  * tables.c prints rows instead. */
 #include <inttypes.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/text.h"
 #include "cli/state/entity_client.h"
+#include "cli/state/export_directory.h"
 #include "cli/state/tables.h"
 #include "cli/common/prose.h"
+#include "statemachine/records/key_text.h"
 
-enum { PHASE, STOPPED, BY, EQUAL, FROM, BELOW, REVERSE, COUNT, EXPORT, TYPES };
+enum { PHASE, STOPPED, BY, EQUAL, FROM, BELOW, REVERSE, COUNT, EXPORT, OUT, TYPES };
 static const struct cli_flag flags[] = {
     [PHASE] = {"phase", "NAME", "only entities in this phase"},
     [STOPPED] = {"stopped", NULL, "only entities that were stopped after a fault"},
-    [BY] = {"by", "FIELD", "sort by this field, or by key; requires an index"},
-    [EQUAL] = {"equal", "VALUE", "only entities where the --by field equals VALUE"},
-    [FROM] = {"from", "VALUE", "only entities where the --by field is at least VALUE"},
-    [BELOW] = {"below", "VALUE", "only entities where the --by field is less than VALUE"},
+    [BY] = {"by", "FIELD", "sort by this index of a table, or by an entity's indexed field or key"},
+    [EQUAL] = {"equal", "VALUE", "only where the --by key or field equals VALUE"},
+    [FROM] = {"from", "VALUE", "only where the --by key or field is at least VALUE"},
+    [BELOW] = {"below", "VALUE", "only where the --by key or field is less than VALUE"},
     [REVERSE] = {"reverse", NULL, "sort in descending order"},
     [COUNT] = {"count", "N", "list at most N rows or entities"},
     [EXPORT] = {"export", NULL, "print a table as it is at one log position, as JSON Lines"},
+    [OUT] = {"out", "DIR", "export all tables to this new directory, as flat files for SQL engines"},
     [TYPES] = {"types", NULL, "list the types instead, with their phases and entity counts"},
     {NULL, NULL, NULL},
 };
@@ -73,6 +77,8 @@ const struct command command_show = {
                "  lockstep show order/42\n"
                "If 'lockstep list' prints an id or an address in double quotes, copy it with them:\n"
                "  lockstep show 'notes/\"two words\"'\n"
+               "An id that is a composite key begins with a backslash:\n"
+               "  lockstep show 'line/\\(42,\"lamp\")'\n"
                "To run one of the entity's query rules, add its name and fields. The command then prints the phase "
                "and the reply.\n"
                "  lockstep show cart/ada total currency=eur\n"
@@ -169,31 +175,71 @@ static int list_entities(struct entity_client *entities)
     return EXIT_OK;
 }
 
+/* The memory to which a struct row_listing points. */
+struct row_selection {
+    struct lockstep_key equal, from, below;
+    char prefix[LOCKSTEP_STATE_KEY_BYTES_MAX];
+};
+
+static int list_read_key(const struct cli *cli, int flag, struct lockstep_key *key, struct slice *ret)
+{
+    if (cli->values[flag] == NULL) return EXIT_OK;
+    if (cli->values[BY] == NULL)
+        return cli_fail(cli, EXIT_USAGE, "list", "to select by id, write TABLE/PREFIX", "--%s needs --by INDEX",
+                        flags[flag].name);
+    if (!key_text_read(slice_of(cli->values[flag]), key))
+        return cli_fail(cli, EXIT_USAGE, "list", KEY_TEXT_ADVICE, "--%s: '%.60s' is not a key", flags[flag].name,
+                        cli->values[flag]);
+
+    *ret = slice_of_bytes(key->bytes, key->count);
+    return EXIT_OK;
+}
+
+static int list_read_selection(const struct cli *cli, struct row_selection *selection, struct row_listing *listing)
+{
+    struct slice prefix = slice_of(cli->words[0]);
+    listing->table = slice_split(&prefix, '/');
+    listing->index = list_flag(cli, BY);
+
+    if (listing->table.size == 0 ||
+        !shown_id_read(prefix.data, selection->prefix, sizeof selection->prefix, &listing->prefix))
+        return cli_fail(cli, EXIT_USAGE, "list", "write the start of an id as 'lockstep list TABLE' prints it",
+                        "'%.60s' is not TABLE/PREFIX", cli->words[0]);
+    if (cli->values[BY] != NULL && (listing->index.size == 0 || listing->prefix.size > 0))
+        return cli_fail(cli, EXIT_USAGE, "list", "select with --equal, --from or --below",
+                        "--by needs the name of an index, and a table without a prefix");
+
+    int rc = list_read_key(cli, EQUAL, &selection->equal, &listing->prefix);
+    if (rc == EXIT_OK) rc = list_read_key(cli, FROM, &selection->from, &listing->from);
+    if (rc == EXIT_OK) rc = list_read_key(cli, BELOW, &selection->below, &listing->below);
+    return rc;
+}
+
 static int list_tables_or_rows(struct entity_client *entities)
 {
     const struct cli *cli = entities->cli;
-    for (int flag = PHASE; flag <= BELOW; flag++)
+    for (int flag = PHASE; flag <= STOPPED; flag++)
         if (cli->values[flag] != NULL)
-            return cli_fail(cli, EXIT_USAGE, "list", "to select rows, write a query, or filter the output of --export",
+            return cli_fail(cli, EXIT_USAGE, "list", "to select rows, use TABLE/PREFIX or --by INDEX",
                             "--%s is only for entities", flags[flag].name);
 
-    if (cli->word_count == 0) {
-        for (int flag = REVERSE; flag <= EXPORT; flag++)
-            if (cli->values[flag] != NULL)
-                return cli_fail(cli, EXIT_USAGE, "list", "'lockstep list' prints the tables", "--%s needs a table",
-                                flags[flag].name);
-        return tables_list(entities);
-    }
+    for (int flag = BY; flag <= COUNT && cli->word_count == 0; flag++)
+        if (cli->values[flag] != NULL)
+            return cli_fail(cli, EXIT_USAGE, "list", "'lockstep list' prints the tables", "--%s needs a table",
+                            flags[flag].name);
 
-    struct slice id = slice_of(cli->words[0]);
-    const struct row_listing listing = {.table = slice_split(&id, '/'),
-                                        .count_max = *(const uint64_t *)entities->context,
-                                        .reverse = cli->values[REVERSE] != NULL,
-                                        .exports = cli->values[EXPORT] != NULL};
-    if (id.size > 0)
-        return cli_fail(cli, EXIT_USAGE, "list", "use 'lockstep show TABLE/ID', or 'lockstep state list PREFIX'",
-                        "a prefix is only for entities");
-    return tables_list_rows(entities, &listing);
+    struct row_selection selection;
+    struct row_listing listing = {.count_max = *(const uint64_t *)entities->context,
+                                  .reverse = cli->values[REVERSE] != NULL,
+                                  .exports = cli->values[EXPORT] != NULL,
+                                  .is_flat = cli->values[OUT] != NULL};
+    const int rc = cli->word_count > 0 ? list_read_selection(cli, &selection, &listing) : EXIT_OK;
+    if (rc != EXIT_OK) return rc;
+
+    if (listing.is_flat) return export_directory_write(entities, &listing, cli->values[OUT]);
+    if (cli->word_count > 0) return tables_list_rows(entities, &listing);
+    if (!listing.exports) return tables_list(entities);
+    return cli_fail(cli, EXIT_USAGE, "list", "to export all tables, add --out DIR", "--export needs a table");
 }
 
 static int list_connected(struct entity_client *entities)
@@ -225,18 +271,28 @@ static int list_command_run(struct cli *cli)
     for (int flag = PHASE; flag < TYPES; flag++) selects |= values[flag] != NULL;
     if (values[TYPES] != NULL && selects)
         return cli_fail(cli, EXIT_USAGE, "--types", "omit the other arguments", "it always counts all entities");
+    if (values[OUT] != NULL && values[EXPORT] == NULL)
+        return cli_fail(cli, EXIT_USAGE, "--out", "add --export", "this is only for an export");
+
+    /* An export to a directory only asks whether a signal is pending. */
+    if (values[OUT] != NULL) close(cli_signals_open());
     return entity_client_run(cli, list_connected, &count_max);
 }
 
 const struct command command_list = {
     .name = "list",
     .group = HELP_GROUP_DATA,
-    .words = "[TABLE|TYPE[/PREFIX]]",
+    .words = "[TABLE[/PREFIX]|TYPE[/PREFIX]]",
     .text = "list a table's rows, or entities by type, phase or field",
     .details = "For a managed state machine, prints its tables, or the rows of TABLE in id order. This needs the "
                "\"operate\" permission. The exit status is 1 if a row cannot be shown.\n"
                "  lockstep list orders --reverse --count 10\n"
+               "  lockstep list orders/2030-\n"
+               "  lockstep list orders --by customer --equal ada\n"
                "  lockstep list orders --export >orders.jsonl\n"
+               "  lockstep list --export --out tables\n"
+               "The key of a table's index is a number, a text, or a JSON array of those. --equal may give only its "
+               "first parts.\n"
                "For entities, prints one line per matching entity.\n"
                "  lockstep list order --phase paid\n"
                "  lockstep list line/42/\n"

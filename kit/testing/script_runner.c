@@ -16,6 +16,7 @@
 #include "base/text.h"
 #include "kit/testing/calls.h"
 #include "kit/testing/short_form.h"
+#include "statemachine/records/key_text.h"
 
 enum { TICKS_DEFAULT = 1000 };
 
@@ -97,7 +98,9 @@ static bool line_parse_listing(const char *text, struct line *ret)
     const struct slice prefix = slice_of(text);
     if (slice_is(verb, ".rows")) {
         struct pb_list_rows_request request = {.id = prefix};
+        struct lockstep_key tuple;
         request.table = slice_split(&request.id, '/');
+        if (key_text_read_tuple(request.id, &tuple)) request.id = slice_of_bytes(tuple.bytes, tuple.count);
 
         ret->request = KIND_LIST_ROWS;
         KIT_ENCODE(&ret->payload, &request);

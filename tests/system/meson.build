@@ -67,6 +67,7 @@ system_tests = {
   'exceptions': ['exceptions', 'Exceptions'],
   'exceptions_extremes': ['exceptions', 'Extremes'],
   'exit_codes': ['exit_codes'],
+  'export': ['export', 'Store', 'OwnJson'],
   'failover': ['failover'],
   'fault': ['fault'],
   'formats': ['formats', 'Recent'],

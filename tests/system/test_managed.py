@@ -82,8 +82,8 @@ class Tables(ManagedCase):
         self.assertEqual(self.json("list"), {"table": "documents", "rows": 2501, "uncounted": False})
         for words, code, reason in (
             ("list document", 5, "there is no table 'document'"),
-            ("list documents --by n", 2, "only for entities"),
-            ("list documents/1", 2, "only for entities"),
+            ("list documents --by n", 5, "has no index"),
+            ("list documents --phase n", 2, "only for entities"),
             ("list --export", 2, "needs a table"),
             ("show documents/", 2, "is not TABLE/ID"),
             ("show documents/x", 5, "documents/x does not exist"),

@@ -248,9 +248,10 @@ long_tools() {
     check "services of Dapr, Google and gRPC (npm's registry)" system_python tests/system/test_published.py
 
     has_micromamba "$guide" || return 0
-    check "grpcurl and buf: from conda-forge" system_python -m harness.conda || return
+    check "grpcurl, buf and DuckDB: from conda-forge" system_python -m harness.conda || return
     check "$guide" system_python tests/system/test_guide.py ServiceWithGrpcurl
     check "changes to a .proto file, against buf's rules" system_python tests/system/test_upgrade_plans.py AgainstBuf
+    check "docs/data.md, with DuckDB" system_python tests/system/test_export.py DuckDb
 }
 
 # ---- the suite core: a copy of the tree, without some or all extensions ----

@@ -9,6 +9,7 @@ PACKAGES = [
     "kubernetes-node=1.34",
     "kubernetes-helm=4",
     "buf=1",
+    "duckdb-cli=1",
     "etcd",
     "coredns",
     "grpcurl=1",

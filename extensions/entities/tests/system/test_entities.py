@@ -182,6 +182,7 @@ class Commands(EntityCase):
             self.lockstep("list", "--phase", "running"), r"^pump/many/7  running  level=0 .*  timer in \w+\n$"
         )
         self.assertEqual(self.objects("list", "--types")[0]["phases"], ["idle", "running", "done"])
+        self.assertIn("only for tables", self.lockstep("list", "--export", "--out", f"{self.directory}/flat", code=2))
 
     def test_a_supervisor_decides_about_a_fault(self):
         for key, strategy, level in (("resume", RESUME, 5), ("restart", RESTART, 0)):

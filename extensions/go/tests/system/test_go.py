@@ -421,7 +421,7 @@ class OnNodes(MachineCase):
 
         # The export's output waits in a pipe, while the rows are deleted.
         export = self.background(self.command("list", "user", "--export"))
-        self.assertEqual(export.stdout.readline(), "{}\n")
+        self.assertEqual(json.loads(export.stdout.readline()).keys() - {"@id", "@id_base64"}, set())
         self.lockstep("call", "Reset", "{}")
         self.assertEqual([json.loads(line)["age"] for line in export.stdout], list(range(1, 50000)))
         self.assertEqual(export.wait(), 0)

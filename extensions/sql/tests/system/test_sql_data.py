@@ -3,6 +3,7 @@
 
 import base64
 import json
+import pathlib
 import re
 import shutil
 import struct
@@ -458,6 +459,11 @@ class Listing(ImportCase):
 
         shown = [json.loads(line)["table"] for line in self.lockstep("list", "-o", "json").splitlines()]
         self.assertEqual(sorted(self.json("list", name)["row"]["n"] for name in shown), list(range(len(names))))
+
+        flat = pathlib.Path(self.directory, "flat")
+        self.lockstep("list", "--export", "--out", flat)
+        rows = sorted(file.read_text() for file in flat.iterdir())
+        self.assertEqual(rows, [f'{{"@id":"{number}","n":{number}}}\n' for number in range(len(names))])
 
         self.lockstep("propose", 'CREATE TABLE ".dot"(n PRIMARY KEY); INSERT INTO ".dot" VALUES(7)')
         self.assertIn('{"n":7}', self.lockstep("show", "%2Edot/7"))

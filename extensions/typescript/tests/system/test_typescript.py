@@ -344,6 +344,11 @@ class InACluster(Project):
         self.assertTrue(json.loads(leader.get("/v1/state/rows?table=costly")[1])["more"])
         self.assertIn("20 rows exported", self.lockstep("list", "costly", "--export"))
 
+        self.assertIn("cannot select ids by a prefix", self.lockstep("list", "mixed/7", code=5))
+        self.assertIn("32 rows exported", self.lockstep("list", "--export", "--out", f"{self.directory}/flat"))
+        with open(f"{self.directory}/flat/mixed.jsonl") as lines:
+            self.assertIn(("9n", 9), [(row.get("@id"), row["id"]) for row in map(json.loads, lines)])
+
     def test_a_query_sees_time_pass_without_commands_in_the_kit_and_on_a_follower(self):
         query = "import { query } from 'lockstep-machine'; export const now = query(() => Date.now());"
         file = self.build("clock", HEAD + COMMAND + query)
