@@ -172,7 +172,7 @@ static int32_t managed_page_fill(struct managed *managed, struct managed_page *p
 
 int32_t managed_list_tables(struct managed *managed)
 {
-    return managed_page_fill(managed, &(struct managed_page){.request = &(struct pb_list_rows_request){0}});
+    return managed_page_fill(managed, &(struct managed_page){.request = &(struct pb_list_rows_request){}});
 }
 
 int32_t managed_list_rows(struct managed *managed, const struct pb_list_rows_request *request)
