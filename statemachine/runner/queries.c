@@ -62,16 +62,16 @@ static size_t show_response_set_position(uint8_t *response, size_t bytes, log_po
  * rows. Replace such a response by a rejection. */
 static void rows_response_check(struct query_run *query, struct slice request_bytes)
 {
-    static const char why[] = PB_LIST_ROWS_OLD_PLUGIN "; " PB_LIST_ROWS_OLD_PLUGIN_ADVICE;
     uint8_t *reply = query->answer + sizeof(struct answer_record);
     struct pb_list_rows_request request;
     struct pb_list_rows_response response;
     if (!pb_read(request_bytes, &request) || !pb_list_rows_has_options(&request)) return;
     if (pb_read(slice_of_bytes(reply, query->reply_bytes), &response) && response.knows_options) return;
 
+    const struct pb_error error = {.code = LOCKSTEP_MALFORMED,
+                                   .message = slice_of(PB_LIST_ROWS_OLD_PLUGIN "; " PB_LIST_ROWS_OLD_PLUGIN_ADVICE)};
     query->code = LOCKSTEP_MALFORMED;
-    query->reply_bytes = sizeof why - 1;
-    memcpy(reply, why, query->reply_bytes);
+    query->reply_bytes = (size_t)(pb_write((char *)reply, &error) - (char *)reply);
 }
 
 /* Run a query. The state machine's reply is written directly to its place in the queue. */

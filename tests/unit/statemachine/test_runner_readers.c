@@ -656,6 +656,10 @@ TEST(a_page_that_ignores_a_selection_is_replaced_by_a_rejection)
         ask_page(i + 1, "short", requests[i]);
         ck_assert_int_eq(answer.reply.code, i == 0 ? 0 : LOCKSTEP_MALFORMED);
     }
+
+    struct pb_error error;
+    ck_assert(pb_read(slice_of_bytes(answer.reply.body, answer.reply.body_bytes), &error));
+    ck_assert(slice_take(&error.message, "a plugin that was built with lockstep 0.6.0"));
 }
 
 TEST(exports_wait_for_each_other_but_delay_no_long_query)
