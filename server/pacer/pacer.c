@@ -120,6 +120,20 @@ static void pacer_cost_learn(const struct pacer *pacer, struct pacer_cost *cost,
         pacer_cost_add_local(pacer, cost, outcome.position, pending);
 }
 
+void pacer_flow_set_method(struct pacer_group *flow, struct pacer_cost *method)
+{
+    if (flow->method == method) return;
+
+    /* While a flow mixes methods, its answers say nothing about any one of them. */
+    if (!pacer_group_is_idle(flow)) {
+        flow->method = NULL;
+        return;
+    }
+
+    flow->method = method;
+    flow->cost = (struct pacer_cost){0};
+}
+
 /* A new flow is expected to be like its method. */
 static const struct pacer_cost *pacer_cost_of(const struct pacer_group *group)
 {

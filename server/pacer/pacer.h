@@ -120,12 +120,9 @@ static inline bool pacer_group_is_idle(const struct pacer_group *group)
     return group->pending == 0 && group->queue_length == 0;
 }
 
-/* Name the method of a flow's next commands. The method's cost stands in for the flow's own until that is known, and
- * must outlive the flow. A flow that serves several methods keeps the first while it is busy. */
-static inline void pacer_flow_set_method(struct pacer_group *flow, struct pacer_cost *method)
-{
-    if (pacer_group_is_idle(flow)) flow->method = method;
-}
+/* Name the method of a flow's next command. The method's cost stands in for the flow's own until that is known, and
+ * must outlive the flow. */
+void pacer_flow_set_method(struct pacer_group *flow, struct pacer_cost *method);
 
 /* Whether this caller may begin a command now. If not, it should call pacer_wait(). */
 bool pacer_admits(const struct pacer *pacer, const struct pacer_group *flow, const struct pacer_waiter *waiter);

@@ -213,6 +213,24 @@ TEST(new_flow_is_expected_to_be_like_its_method)
     ck_assert_uint_eq(load->answered, 50);
 }
 
+TEST(flow_with_several_methods_keeps_their_costs_apart)
+{
+    struct pacer_cost expensive = {.average_ns = 50 * MS, .samples = 8};
+    open_model(100 * MS);
+    struct load *load = open_load(0, 0, 0, 1);
+    run_for(100);
+
+    pacer_flow_set_method(&load->flow, &expensive);
+    load->cost_ns = 50 * MS;
+    load->unsent = 50;
+    send_commands(load);
+    ck_assert_uint_eq(load->flow.pending, 6);
+
+    pacer_flow_set_method(&load->flow, &model.methods[0]);
+    run_for(1000);
+    ck_assert_uint_eq(model.methods[0].average_ns, 0);
+}
+
 TEST_LOOP(commands_that_collect_during_a_timer_all_follow_it, 0, 4)
 {
     static const uint64_t timers_ms[] = {200, 700}, costs_ns[] = {10 * US, 4 * MS};
