@@ -76,11 +76,11 @@ int grpc_stream_fit_window(struct grpc_session *session, struct grpc_stream *str
 /* Free the stream's messages and metadata, and the call. */
 void grpc_stream_free(struct grpc_session *session, struct grpc_stream *stream);
 
-/* Names and values, copied, with bounded memory. */
+/* The received metadata: names and values, copied, with bounded memory. */
 struct grpc_pairs {
     uint32_t count, bytes;
     bool is_incomplete;                                                   /* a pair did not fit */
-    struct grpc_pair pair[GRPC_PAIRS_MAX + 1];                            /* the owner's, and grpc-message */
+    struct grpc_pair pair[GRPC_PAIRS_MAX + 1];                            /* with the label, or a proxy's caller */
     char text[GRPC_STATUS_MESSAGE_BYTES_MAX + GRPC_PAIRS_BYTES_MAX + 16]; /* the struct fits into 1 KiB of the pool */
 };
 
