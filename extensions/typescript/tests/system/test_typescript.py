@@ -344,7 +344,10 @@ class InACluster(Project):
         self.assertTrue(json.loads(leader.get("/v1/state/rows?table=costly")[1])["more"])
         self.assertIn("20 rows exported", self.lockstep("list", "costly", "--export"))
 
-        self.assertIn("cannot select ids by a prefix", self.lockstep("list", "mixed/7", code=5))
+        code, out = self.run_here(settings.PROGRAM, "list", "mixed/7", "--to", self.to)
+        self.assertEqual(code, 5, out)
+        self.assertIn("cannot select ids by a prefix", out)
+
         self.assertIn("32 rows exported", self.lockstep("list", "--export", "--out", f"{self.directory}/flat"))
         with open(f"{self.directory}/flat/mixed.jsonl") as lines:
             self.assertIn(("9n", 9), [(row.get("@id"), row["id"]) for row in map(json.loads, lines)])
