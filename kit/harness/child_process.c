@@ -287,6 +287,11 @@ static void child_process_drain_mailboxes(struct child_process *child)
             child_process_take_answer(child, &answer);
     }
 
+    if (child->on_results != NULL && buffer_count(&child->output) > 0) {
+        child->on_results(child->on_results_context, slice_of_buffer(&child->output));
+        buffer_clear(&child->output);
+    }
+
     for (; mailbox_peek(&c->state, &record); mailbox_pass(&c->state)) child_process_take_state(child, record);
 
     /* Releasing space may unblock the child, which then needs another turn. */

@@ -191,6 +191,8 @@ struct child_process {
     struct child_process *successor; /* gets the snapshot being written; NULL = the snapshot becomes the answer */
     void (*on_state)(void *context, struct mailbox_record record); /* during child_process_write_to() */
     void *on_state_context;
+    void (*on_results)(void *context, struct slice results); /* takes them as they come, in place of `answer` */
+    void *on_results_context;
 
     struct entry_base base;     /* the end of the log so far */
     struct entry_header header; /* of `entry` */

@@ -559,8 +559,11 @@ static int replay_apply(struct replay *r, log_position until)
     child->page->setup.checks_invariant = r->checks_invariant;
     child->hides_log = !r->shows_log;
 
+    child->on_results = r->on_results;
+    child->on_results_context = r->on_results_context;
     const bool has_more = replay_feed(r, until);
     const bool is_alive = child_process_work(child);
+    child->on_results = NULL;
 
     const log_position end = replay_version_end(r);
     const log_position reached = MIN(until, MIN(end, r->fed.next_position));

@@ -47,6 +47,8 @@ struct replay {
     log_position position; /* of the next command */
     bool has_arrived; /* at the position that replay_advance() was given last; the state machine then answers queries */
     struct slice answer; /* of the child process in the last replay_advance(), also after a failure */
+    void (*on_results)(void *context, struct slice results); /* if set, it gets that answer in parts, as they come */
+    void *on_results_context;
     struct replay_version substituted;
     uint64_t commands; /* that earlier versions have applied */
     char why[REPLAY_WHY_BYTES];

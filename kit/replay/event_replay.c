@@ -14,7 +14,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 
-enum { EVENT_REPLAY_STEP_COMMANDS = 1024 }; /* the events of one step are held in memory */
+enum { EVENT_REPLAY_STEP_COMMANDS = 1024 }; /* between two calls of should_continue() */
 
 #define EVENT_REPLAY_FAIL(events, error, ...) text_fail(error, (events)->why, sizeof(events)->why, __VA_ARGS__)
 #define EVENT_REPLAY_END                      (UINT64_MAX - 1)
@@ -88,10 +88,13 @@ static int segment_verify(struct event_replay *events, const struct archive_base
 
 /* --- events --- */
 
-/* Deliver the events of the last replay_advance(), which began with the command at `first`. */
-static void segment_deliver_answers(struct event_replay *events, log_position first)
+/* Deliver the events of some commands immediately. Those of a whole step may not fit into memory, because a short command
+ * can change many rows. */
+static void segment_deliver_results(void *context, struct slice results)
 {
-    struct slice results = events->replay.answer;
+    struct event_replay *events = context;
+    const log_position first = events->next.position;
+
     for (struct kit_message result; kit_message_take(&results, &result);) {
         struct lockstep_bookmark at = {.cluster_id = events->next.cluster_id};
 
@@ -105,6 +108,7 @@ static void segment_deliver_answers(struct event_replay *events, log_position fi
                                                                     .name_bytes = event.head.size,
                                                                     .data = (const uint8_t *)event.body.data,
                                                                     .data_bytes = event.body.size});
+            events->next = (struct lockstep_bookmark){at.cluster_id, at.position, at.number + 1};
         }
     }
 }
@@ -117,13 +121,14 @@ static int segment_deliver(struct event_replay *events)
     bool has_more = replay->position == events->next.position;
 
     replay->orders.answers = true;
+    replay->on_results = segment_deliver_results;
+    replay->on_results_context = events;
     while (rc == 0 && has_more && events->should_continue(events->context)) {
         const log_position first = replay->position;
         const log_position until = first + EVENT_REPLAY_STEP_COMMANDS;
         rc = event_replay_result(events, replay_advance(replay, until));
         if (rc != 0) break;
 
-        segment_deliver_answers(events, first);
         if (replay->position > first)
             events->next = (struct lockstep_bookmark){events->next.cluster_id, replay->position, 0};
         has_more = !replay->has_arrived || replay->position == until;

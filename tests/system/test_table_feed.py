@@ -12,7 +12,7 @@ import tempfile
 import time
 
 from harness import process, settings
-from harness.case import main, say
+from harness.case import full_length_only, main, say
 from test_replay import ReplayCase
 
 SOURCE = settings.SOURCE / "tests/system/tables/orders.c"
@@ -47,6 +47,18 @@ class Feed(FeedCase):
             else:
                 copy[change["id"]] = base64.b64decode(change["row_base64"]).split()[:2]
         self.assertEqual(copy, {"000000000": [b"0", b"0"], "000000001": [b"77", b"88"]})
+
+    @full_length_only
+    def test_a_replay_does_not_hold_the_events_of_many_commands_in_memory(self):
+        """Together they exceed the 1 GiB that the kit's buffers take."""
+        self.start(self.version(True), sections={"testing": {"events": "1MiB"}})
+        end_backup = self.follow("--every", "100ms")
+        for _ in range(110):
+            self.node.write(b"large 1 10")
+        end_backup()
+
+        flags = ("--from", "1", "--count", "1100", "--backup", self.folder, "--to", self.node.client_endpoint)
+        self.assertEqual(self.lockstep("watch", ".row/", *flags).count("put 000000001"), 1100)
 
     def test_the_plan_says_that_a_feed_begins_and_asks_before_a_rollback_stops_it(self):
         self.start(self.version(False))

@@ -4,7 +4,7 @@
  * -DFEED=1 emits the changes.
  *
  *   fill FIRST COUNT    adds rows            put ID CUSTOMER INVOICE    writes one
- *   drop FIRST COUNT    deletes rows
+ *   drop FIRST COUNT    deletes rows         large ID COUNT            writes a row of 1 MiB so many times
  *   the query CUSTOMER  counts that customer's rows by visiting them */
 #include <stdlib.h>
 
@@ -52,6 +52,13 @@ static void order_put(struct lockstep_state *state, unsigned long id, unsigned l
     (void)lockstep_table_put(state, &orders, lockstep_format(state, "%09lu", id), row, NULL);
 }
 
+static void order_put_large(struct lockstep_state *state, unsigned long id)
+{
+    static char row[1 << 20];
+    (void)lockstep_table_put(state, &orders, lockstep_format(state, "%09lu", id),
+                             (struct lockstep_bytes){row, sizeof row}, NULL);
+}
+
 static int orders_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
     const char *text = lockstep_string(state, command);
@@ -64,6 +71,7 @@ static int orders_apply(struct lockstep_state *state, struct lockstep_bytes comm
         order_put(state, id, id * 7919 % CUSTOMERS, id);
     for (unsigned long id = first; text[0] == 'd' && id < first + second; id++)
         (void)lockstep_table_delete(state, &orders, lockstep_format(state, "%09lu", id));
+    for (unsigned long i = 0; text[0] == 'l' && i < second; i++) order_put_large(state, first);
     return 0;
 }
 
