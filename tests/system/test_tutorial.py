@@ -322,7 +322,8 @@ class Tables(Reader):
         self.assertEqual(code, 0, errors)
 
         lists = [call["reply"] for call in map(json.loads, out.splitlines()) if call["kind"] == "query"]
-        self.assertEqual([re.findall(r"(?m)^\w+", rows) for rows in lists], [["stays"], ["stays"], [], [], []])
+        items = [[json.loads(line) for line in text.splitlines()[:-1]] for text in lists]  # the last line ends the page
+        self.assertEqual([[item.get("id") for item in page] for page in items], [["stays"], ["stays"], [], [], []])
 
     def test_the_guide_in_cpp_and_in_c(self):
         self.follow(settings.SOURCE / "docs/tables.md")
