@@ -62,7 +62,7 @@ static void watching_print_change(const struct lockstep_event *event, const stru
 {
     follow_print_bytes(event->name, event->name_bytes);
     fputs(change->deleted ? "  delete " : "  put ", stdout);
-    follow_print_bytes(change->id.data, change->id.size);
+    row_id_print(stdout, change->id);
 }
 
 /* A row is in base64 even if its bytes happen to be text, so that a consumer has only one case. */

@@ -181,7 +181,7 @@ bool shown_row_key_read(const char *text, char *to, size_t capacity, struct slic
     return true;
 }
 
-static void row_id_print(FILE *to, struct slice id)
+void row_id_print(FILE *to, struct slice id)
 {
     struct buffer tuple;
     buffer_open(&tuple, SIZE_MAX / 4);

@@ -64,4 +64,7 @@ Output__DeadLetter *output_dead_letter(const struct pb_dead_letter *dead_letter)
 Output__Json *output_json(struct slice text);
 ProtobufCBinaryData output_slice(struct slice word);
 
+/* Print the id of a row in the form that `show` accepts. */
+void row_id_print(FILE *to, struct slice id);
+
 #endif
