@@ -224,6 +224,12 @@ static inline bool table_emits_changes(const struct lockstep_schema *schema, con
     return schema->size > offsetof(struct lockstep_schema, reserved) && table->emits_changes;
 }
 
+/* The member `budget`; 0 = the definition does not set it, or is too old to have it. */
+static inline uint64_t runtime_declared_budget(const struct lockstep_managed *definition)
+{
+    return definition->size > offsetof(struct lockstep_managed, budget) ? definition->budget : 0;
+}
+
 /* Whether a query can see the time of the newest command, so that ticks have to keep that time recent (M14). */
 static inline bool runtime_queries_see_time(const struct lockstep_machine *table)
 {

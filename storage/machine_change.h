@@ -72,7 +72,7 @@ enum fault_cause {
     CAUSE_NONE,
     CAUSE_SIGNAL,       /* detail: the signal that ended the process */
     CAUSE_EXIT,         /* detail: the exit status */
-    CAUSE_CALL_TIMEOUT, /* the call exceeded runner.call_timeout */
+    CAUSE_CALL_TIMEOUT, /* detail: the CPU limit in ms that the call has reached; 0 = runner.call_timeout */
     CAUSE_RETURNED,     /* detail: the error that the call returned */
     CAUSE_FATAL,        /* detail: the code of the answer */
     CAUSE_POISON,       /* detail: the code of the answer */
@@ -103,6 +103,10 @@ struct fault_text {
     char text[128];
 };
 struct fault_text fault_text(struct machine_fault fault);
+static inline bool fault_is_cpu_limit(struct machine_fault fault)
+{
+    return fault.cause == CAUSE_CALL_TIMEOUT && fault.detail > 0;
+}
 /* Whether the state machine could read a snapshot but rejected the state, for example in convert(). */
 bool fault_is_refusal(struct machine_fault fault);
 

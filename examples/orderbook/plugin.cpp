@@ -271,4 +271,5 @@ const struct lockstep_machine lockstep_machine = {
     .serve = orderbook::Serve,
     .invariant = orderbook::CheckInvariant,
     .snapshot_in_fork = 1, // commands continue during a snapshot
+    .cpu_limit_ms = 2000,  // an endless loop ends after this much CPU time
 };

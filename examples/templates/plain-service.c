@@ -188,4 +188,5 @@ const struct lockstep_machine lockstep_machine = {
     .service = &service,
     .serve = state_serve,
     .snapshot_in_fork = 1, /* commands continue during a snapshot */
+    .cpu_limit_ms = 2000,  /* an endless loop ends after this much CPU time */
 };

@@ -520,6 +520,7 @@ const struct lockstep_managed *guard_wrap(const struct lockstep_managed *definit
         .check = LOCKSTEP_HAS(definition, check) ? definition->check : NULL,
         .catch_exceptions = LOCKSTEP_HAS(definition, catch_exceptions) ? guard_catch_exceptions : NULL,
         .schema = LOCKSTEP_HAS(definition, schema) ? definition->schema : NULL,
+        .budget = runtime_declared_budget(definition),
     };
     return &guard.table;
 }

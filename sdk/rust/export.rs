@@ -36,6 +36,7 @@ pub const EMPTY: Machine = Machine {
     prefetch: None,
     schema: None,
     row_descriptors: None,
+    budget: None,
 };
 
 /// The beginning of `struct lockstep_machine`. The runtime fills in the rest.
@@ -108,6 +109,7 @@ unsafe extern "C" fn load<D: Definition>(
         prefetch: machine.prefetch.and(Some(prefetch::<D>)),
         catch_exceptions: std::ptr::null(),
         schema: machine.schema.map(|tables| schema::declare(tables, row_descriptors)),
+        budget: machine.budget.unwrap_or(0),
     };
 
     panics::install_hook();

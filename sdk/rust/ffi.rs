@@ -107,6 +107,7 @@ pub struct lockstep_state_calls {
     pub prefetch: Option<unsafe extern "C" fn(*mut lockstep_state, *const lockstep_bytes, usize)>,
     pub new_id: unsafe extern "C" fn(*mut lockstep_state) -> u64,
     pub advise: *const c_void,
+    pub allow: unsafe extern "C" fn(*mut lockstep_state, u64),
 }
 
 #[repr(C)]
@@ -151,6 +152,8 @@ pub struct lockstep_host {
     pub run_traced: *const c_void,
     pub key_retention_ns: *const c_void,
     pub is_substitute: *const c_void,
+    pub limit_cpu: *const c_void,
+    pub report_budget: *const c_void,
 }
 
 #[repr(C)]
@@ -186,6 +189,7 @@ pub struct lockstep_managed {
     pub prefetch: Option<unsafe extern "C" fn(*mut lockstep_prefetch, lockstep_bytes)>,
     pub catch_exceptions: *const c_void,
     pub schema: Option<&'static lockstep_schema>,
+    pub budget: u64,
 }
 
 #[repr(C)]

@@ -290,6 +290,15 @@ impl View {
         }
     }
 
+    /// Raise the budget of this call to at least `budget`, and lift its limit of 2 s of CPU time. Call this before the
+    /// work. All other calls wait meanwhile, so prefer to split large work into batches.
+    ///
+    /// Each access to a key or an index entry costs 1, plus 1 for each KiB. A command, timer or answer that exceeds its
+    /// budget is undone and rejected. A query has no budget, and each of its accesses restarts the count of CPU time.
+    pub fn allow(&self, budget: u64) {
+        unsafe { (self.calls().allow)(self.raw, budget) }
+    }
+
     /// Whether lockstep has interrupted this query, because it has used up its time slice. If so, return soon, with any
     /// result. lockstep drops that result, and runs the query again beside the commands, in a forked process.
     ///
@@ -632,6 +641,9 @@ pub struct Machine {
     pub schema: Option<&'static [&'static dyn AnyTable]>,
     /// Describes the messages of the rows, like [`Service::descriptors`]. The default is those of the service.
     pub row_descriptors: Option<&'static [u8]>,
+    /// The budget of each command, timer and answer; see [`View::allow`]. A budget above the default of 100,000 raises
+    /// the CPU limit in proportion, so `u64::MAX` removes both limits.
+    pub budget: Option<u64>,
 }
 
 /// Export a state machine. Write this once, outside any function.

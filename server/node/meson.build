@@ -71,6 +71,7 @@ lib_node = static_library(
   'membership/stop.c',
   'health/alerts.c',
   'health/cluster_health.c',
+  'health/costs.c',
   'health/member_health.c',
   'health/overview.c',
   'health/profile.c',

@@ -39,6 +39,7 @@ struct node_process {
     uint64_t (*allocated_bytes)(struct node_process *process); /* the same for the bytes that runner.memory limits */
     bool (*waits_for_disk)(struct node_process *process);      /* the state machine's thread does, at this moment */
     uint64_t (*major_faults)(struct node_process *process);    /* since the process started; 0 = not known */
+    uint64_t (*cpu_ns)(struct node_process *process);          /* of the state machine's thread, in user mode */
     void (*ask_backtrace)(struct node_process *process);       /* send CRASH_SIGNAL_HANG; may be NULL */
     void (*close)(struct node_process *process);               /* kill the process and free the struct; never waits */
 };

@@ -78,6 +78,35 @@ void machine_progress(void *context)
     board_count(&((struct runner *)context)->board->call_progress);
 }
 
+void machine_limit_cpu(void *context, uint32_t ms)
+{
+    struct channel_board *board = ((struct runner *)context)->board;
+    board_count(&board->cpu_restarts);
+    board_set(&board->own_cpu_limit_ms, ms);
+    board_set(&board->own_cpu_limit_call, channel_call_id(board));
+}
+
+void runner_publish_mark(struct runner *runner)
+{
+    const struct lockstep_command *command = &runner->run.command;
+    struct channel_board *board = runner->board;
+
+    board_set(&board->suspect_session, command->session);
+    board_set(&board->suspect_seq, command->seq);
+    board_set(&board->suspect_hash,
+              channel_request_hash(command->kind, command->client, command->payload, command->payload_bytes));
+    board_set(&board->suspect_method,
+              command->kind == COMMAND_CALL ? runner->service->methods[runner->run.call.method].path_hash : 0);
+    board_set(&board->suspect_position, command->position);
+}
+
+void runner_on_hang(struct runner *runner)
+{
+    /* Between two commands, run.command may be half written. */
+    const bool is_in_command = runner->run.state == COMMAND_TAKEN || runner->run.state == COMMAND_ANSWERED;
+    if (runner->board->call == CALL_APPLY && is_in_command) runner_publish_mark(runner);
+}
+
 void runner_enter(struct runner *runner, enum machine_call call)
 {
     board_count(&runner->board->call_number);

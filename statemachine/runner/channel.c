@@ -372,6 +372,12 @@ bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
     return !channel->answers.broken;
 }
 
+/* The limit must fit into the detail of a fault. */
+static uint32_t channel_cpu_limit_ms(uint64_t ms)
+{
+    return ms <= INT32_MAX ? (uint32_t)ms : 0;
+}
+
 void channel_status_read(const struct channel *channel, struct runner_status *ret)
 {
     const struct channel_board *board = channel->board;
@@ -380,6 +386,9 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
     struct runner_hashes checkpoint = hash_board_read(&board->checkpoint);
     struct runner_hashes hashes = hash_board_read(&board->hashes);
     raft_index applied_index = board->applied_index;
+
+    const bool has_suspect = board->suspect_position == board->call_position; /* read before the suspect itself */
+    const bool has_own_cpu_limit = board->own_cpu_limit_call == channel_call_id(board);
 
     *ret = (struct runner_status){
         .started = (flags & RUNNER_STARTED) != 0,
@@ -407,6 +416,10 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
                  .at = {board->call_index, board->call_position},
                  .is_tick = board->call_is_tick != 0,
                  .batch_position = board->batch_position,
+                 .has_suspect = has_suspect,
+                 .cpu_limit_ms =
+                     channel_cpu_limit_ms(has_own_cpu_limit ? board->own_cpu_limit_ms : board->cpu_limit_ms),
+                 .cpu_restarts = board->cpu_restarts,
                  .suspect = {board->suspect_session, board->suspect_seq, board->suspect_hash, board->suspect_method}},
         .writer_steps = board->writer_steps,
         .apply_ns = board->apply_ns,
@@ -421,6 +434,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .session_due_ns = board->session_due_ns,
         .tick_due_ns = board->tick_due_ns,
         .queries_see_time = (flags & RUNNER_QUERIES_SEE_TIME) != 0,
+        .cpu_limit_ms = channel_cpu_limit_ms(board->cpu_limit_ms),
         .command_time_ns = board->command_time_ns,
         .snapshot_interval = board->snapshot_interval,
     };

@@ -234,6 +234,11 @@ struct channel_board {
     /* The fields of struct runner_call. */
     _Atomic uint64_t call, call_number, call_progress, call_index, call_position, call_is_tick, batch_position;
     _Atomic uint64_t suspect_session, suspect_seq, suspect_hash, suspect_method;
+    _Atomic log_position suspect_position; /* stored after those four */
+    /* The table's cpu_limit_ms, set before RUNNER_STARTED; the limit that replaces it; and the channel_call_id() for
+     * which it does. */
+    _Atomic uint64_t cpu_limit_ms, own_cpu_limit_ms, own_cpu_limit_call;
+    _Atomic uint64_t cpu_restarts;
     /* Only while a query runs, for the case that it crashes. */
     _Atomic uint64_t backlog_tag, backlog_hash; /* 1 + its tag, and its channel_query_hash(); 0 = it is not deferred */
     _Atomic uint64_t interrupted_method;        /* its channel_query_method(); 0 = it was not interrupted */
@@ -384,6 +389,12 @@ uint64_t channel_request_hash(uint64_t kind, const char *client, const uint8_t *
 uint64_t channel_query_hash(struct mailbox_record record);
 uint64_t channel_query_method(struct mailbox_record record);
 
+/* A number that rises with each call, and with each command of a batch. */
+static inline uint64_t channel_call_id(const struct channel_board *board)
+{
+    return board->call_number + board->commands;
+}
+
 /* --- for the runner --- */
 
 /* Make inbox and queries read-only in this process. A write past the end of a payload would change the next command;
@@ -441,7 +452,10 @@ struct runner_call {
     struct log_point at;         /* the command that apply() was given last */
     bool is_tick;                /* that command is a tick */
     log_position batch_position; /* the first command of that batch */
-    struct command_mark suspect; /* the last command that had a batch of its own */
+    bool has_suspect;            /* `suspect` is the command `at` */
+    struct command_mark suspect; /* the last command that had a batch of its own, or that has hung */
+    uint32_t cpu_limit_ms;       /* of this call; 0 = none */
+    uint64_t cpu_restarts;       /* rises whenever the CPU time of a call must be counted anew */
 };
 
 struct runner_status {
@@ -466,6 +480,7 @@ struct runner_status {
     uint64_t session_due_ns;
     uint64_t tick_due_ns; /* the result of the state machine's due_ns(); UINT64_MAX = never */
     bool takes_ticks, queries_see_time;
+    uint32_t cpu_limit_ms;      /* of a call that does not change it; 0 = none */
     uint64_t command_time_ns;   /* M14: of the newest command or tick that this runner gave to apply(); 0 = none */
     uint64_t snapshot_interval; /* bytes of entries between two snapshots */
     uint64_t apply_ns;          /* how long this runner has spent applying entries */

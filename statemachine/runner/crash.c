@@ -126,7 +126,10 @@ static void crash_on_hang(int number)
     (void)number;
     crash_record_backtrace();
 
-    const bool is_reading = watched.runner != NULL && !is_writer && runner_on_timeout(watched.runner);
+    const bool is_in_runner = watched.runner != NULL && !is_writer;
+    if (is_in_runner) runner_on_hang(watched.runner);
+
+    const bool is_reading = is_in_runner && runner_on_timeout(watched.runner);
     if (!is_reading) watched.board->hung_call = watched.board->call_number + 1;
 }
 

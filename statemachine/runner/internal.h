@@ -345,6 +345,10 @@ void machine_metric(void *context, const char *name, const char *type, uint64_t 
 
 /* Tell the node's watchdog that a long call is still making progress. */
 void machine_progress(void *context);
+void machine_limit_cpu(void *context, uint32_t ms);
+
+/* Show the node what identifies the current command, in case it must be skipped (X7). */
+void runner_publish_mark(struct runner *runner);
 
 /* runner.c */
 /* The state machine's hash; zero if hash() is not called. */
@@ -484,6 +488,7 @@ void runner_profile_add_crash(struct runner *runner, const struct channel *reade
 void runner_profile_record_stack(void *context);
 int runner_run_traced(void *context, int (*function)(void *argument), void *argument);
 void runner_profile_name_call(void *context, const char *scope, const char *name);
+void runner_profile_report_budget(void *context, uint64_t used, uint64_t budget);
 void runner_profile_end_call(void *context, int32_t code, const char *why, size_t why_bytes);
 
 /* Only this thread writes the counters, so it needs no atomic addition. */

@@ -189,10 +189,16 @@ static void profile_begin_call(struct runner *runner, uint32_t row)
     if (row != runner->profile.span_row) profile_switch_span(runner, row);
 }
 
+static inline uint32_t profile_current_row(const struct runner *runner)
+{
+    const uint32_t running = runner->profile.running;
+    return running != 0 ? running : PROFILE_ROW_UNNAMED + profile_current_kind(runner);
+}
+
 static inline void profile_count_call(struct runner *runner, enum profile_outcome outcome, struct slice why)
 {
     struct runner_profile *profile = &runner->profile;
-    const uint32_t row = profile->running != 0 ? profile->running : PROFILE_ROW_UNNAMED + profile_current_kind(runner);
+    const uint32_t row = profile_current_row(runner);
     profile_set_running(runner, 0);
     if (profile_is_replay(runner)) {
         profile->stack[0] = 0;
@@ -364,6 +370,17 @@ void runner_profile_end_call(void *context, int32_t code, const char *why, size_
 
     runner->profile.is_divided = true;
     profile_count_call(runner, profile_outcome_of(code), slice_of_bytes(why, why != NULL ? why_bytes : 0));
+}
+
+void runner_profile_report_budget(void *context, uint64_t used, uint64_t budget)
+{
+    struct runner *runner = context;
+    if (!profile_is_in_call(runner)) return;
+
+    struct profile_row *row = &runner->channel.profile->rows[profile_current_row(runner)];
+    row->budget_used = used;
+    row->budget = budget;
+    row->costly_calls++;
 }
 
 void runner_profile_record_stack(void *context)

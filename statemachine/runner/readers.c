@@ -154,6 +154,7 @@ int runner_readers_should_return(void *context)
     if (readers->is_inside && runner->board->abandoned[readers->tag]) ops->exit(ops->context);
 
     if (readers->fragile_method != 0) {
+        board_count(&runner->board->cpu_restarts); /* any other query that polls would move to a reader */
         if (!readers->is_long)
             readers->is_long = ops->should_defer(ops->context, readers->began_ns, ++readers->poll_count);
         return false;

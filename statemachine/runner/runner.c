@@ -665,12 +665,7 @@ static void suspect_publish(struct runner *runner)
     if (command->position == runner->setup.suspects_last && runner->env.has_memory != NULL)
         runner->board->had_memory = runner->env.has_memory(runner->env.context);
 
-    board_set(&runner->board->suspect_session, command->session);
-    board_set(&runner->board->suspect_seq, command->seq);
-    board_set(&runner->board->suspect_hash,
-              channel_request_hash(command->kind, command->client, command->payload, command->payload_bytes));
-    board_set(&runner->board->suspect_method,
-              command->kind == COMMAND_CALL ? runner->service->methods[runner->run.call.method].path_hash : 0);
+    runner_publish_mark(runner);
 }
 
 /* Find the next command for the state machine. Commands that the runner handles itself are finished on the way.
@@ -869,6 +864,7 @@ static void runner_start(struct runner *runner)
     snprintf(runner->board->version, sizeof runner->board->version, "%s", runner->table.version);
     runner->started = true;
     runner->board->runtime = runner->runtime->version;
+    board_set(&runner->board->cpu_limit_ms, runner->table.cpu_limit_ms);
 
     /* Set the flags last. Once the node sees RUNNER_STARTED, it relies on everything published above. */
     unsigned flags = RUNNER_STARTED;
@@ -1002,7 +998,9 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
                                               .query_nonce = machine_query_nonce,
                                               .shows_faults = machine_shows_faults,
                                               .key_retention_ns = machine_key_retention_ns,
-                                              .is_substitute = machine_is_substitute};
+                                              .is_substitute = machine_is_substitute,
+                                              .limit_cpu = machine_limit_cpu,
+                                              .report_budget = runner_profile_report_budget};
     runner_profile_open(runner);
 
     int rc = sessions_open(&runner->setup.sessions, XXH3_64bits(constants->secret, sizeof constants->secret),

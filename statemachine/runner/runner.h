@@ -137,6 +137,9 @@ void runner_write(struct runner *runner);
 /* For a handler of SIGBUS. If the address is in an SSTable, report that as the fault, and call env->exit. */
 void runner_on_bus_error(struct runner *runner, const void *address);
 
+/* For the handler of a hung call. Identify its command, so that it can be skipped without a second attempt. */
+void runner_on_hang(struct runner *runner);
+
 /* Whether any query waits for a reader or has one. Nothing wakes the state machine thread when a reader ends, so the
  * host must then call runner_work() from time to time. */
 bool runner_has_readers(const struct runner *runner);

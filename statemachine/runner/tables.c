@@ -62,8 +62,7 @@ static void runner_tables_note_progress(void *context)
     if (runner->env.now_ns != NULL && now_ns - tables->checked_ns < DISK_CHECK_NS) return;
     tables->checked_ns = now_ns;
 
-    /* Each command of a batch counts as a call of its own. */
-    const uint64_t call = runner->board->call_number + runner->board->commands;
+    const uint64_t call = channel_call_id(runner->board);
     const uint64_t read_bytes = runner->env.disk_read_bytes(runner->env.context);
     if (call != tables->call) tables->read_bytes_max = read_bytes + tables->file_bytes;
     tables->call = call;

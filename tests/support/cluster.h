@@ -50,6 +50,7 @@ struct cluster_options {
     uint64_t memtable_bytes;         /* not 0: the machine also keeps pairs in the map, and checks them */
     uint32_t snapshot_padding_bytes; /* incompressible bytes in each snapshot */
     uint32_t chunk_bytes;            /* of snapshots; 0 = 256 */
+    uint32_t cpu_limit_ms[2];        /* of the machine: for CLUSTER_V1, and for the other versions */
     bool takes_ticks;                /* the machine has due_ns(), for cluster_timer(). Queries then cause ticks too */
     uint64_t command_ns;             /* how long the machine needs for a command */
     uint64_t convert_ns;             /* how long the machine needs to restore the state of another version */

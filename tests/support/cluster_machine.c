@@ -388,6 +388,7 @@ void cluster_versions_make(struct cluster *cluster)
         table->snapshot_write = spools ? machine_snapshot_spool : machine_snapshot_write;
         table->snapshot_end = spools ? NULL : machine_snapshot_end;
         table->restore = machine_restore;
+        table->cpu_limit_ms = cluster->options.cpu_limit_ms[version != CLUSTER_V1];
         if (cluster->options.memtable_bytes != 0) table->runtime = &on_map;
         if (cluster->options.machines != NULL) *table = cluster->options.machines[version];
         cluster->files[version] = sim_plugin_file(version == CLUSTER_V2 ? long_file : texts[version], table);

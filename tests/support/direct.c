@@ -65,6 +65,19 @@ static int direct_is_substitute(void *context)
     return ((struct direct *)context)->is_substitute;
 }
 
+static void direct_limit_cpu(void *context, uint32_t ms)
+{
+    struct direct *direct = context;
+    direct->cpu_restarts++;
+    direct->cpu_limit_ms = ms;
+}
+
+static void direct_report_budget(void *context, uint64_t used, uint64_t budget)
+{
+    lk_assert(used > budget / 2);
+    ((struct direct *)context)->budget_used = used;
+}
+
 void direct_open(struct direct *direct, const struct lockstep_machine *table)
 {
     memset(direct, 0, offsetof(struct direct, reply) + 1);
@@ -82,7 +95,9 @@ void direct_open(struct direct *direct, const struct lockstep_machine *table)
                                           .first_quota_bytes = LOCKSTEP_QUOTA_BYTES_DEFAULT,
                                           .secret = secret,
                                           .key_retention_ns = direct_key_retention_ns,
-                                          .is_substitute = direct_is_substitute};
+                                          .is_substitute = direct_is_substitute,
+                                          .limit_cpu = direct_limit_cpu,
+                                          .report_budget = direct_report_budget};
     direct->batch = (struct lockstep_batch){.size = sizeof direct->batch, .next = take};
     direct->replies = (struct lockstep_replies){.size = sizeof direct->replies, .answer = answer};
     if (runtime_of(table)->uses_map) {

@@ -36,6 +36,9 @@ struct direct {
     bool is_substitute;        /* of the host */
     char warning[384];         /* from restore(), if checks_work */
     uint64_t progress;         /* calls of host->progress() */
+    uint64_t cpu_restarts;     /* calls of host->limit_cpu() */
+    uint32_t cpu_limit_ms;     /* of the last one */
+    uint64_t budget_used;      /* of the last host->report_budget() */
 
     /* The last answer. */
     enum lockstep_outcome outcome;

@@ -47,4 +47,4 @@ static int hungry_query(struct lockstep_state *state, struct lockstep_bytes quer
     return 0;
 }
 
-LOCKSTEP_MANAGED("hungry", "1", .apply = hungry_apply, .query = hungry_query);
+LOCKSTEP_MANAGED("hungry", "1", .apply = hungry_apply, .query = hungry_query, .budget = UINT64_MAX);

@@ -37,6 +37,8 @@ system_tests = {
   'bad_disk': ['bad_disk'],
   'bench': ['demo', 'Bench'],
   'bootstrap': ['bootstrap'],
+  'budgets': ['budgets', 'Budget'],
+  'budgets_cpu': ['budgets', 'CpuLimit'],
   'builds_halted': ['builds', 'Halted'],
   'builds_kv': ['builds', 'Kv', 'Plugins', 'TooOld'],
   'bulk_output': ['bulk_output'],

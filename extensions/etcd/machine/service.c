@@ -39,5 +39,6 @@ static const struct lockstep_unserved unserved[] = {
 
 static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, etcd_descriptors, .unserved = unserved);
 
+/* As in etcd, one request may delete any number of keys, so there is no budget. */
 LOCKSTEP_MANAGED("etcd-api", "1", .on_timer = etcd_on_timer, .init = etcd_init, .report = etcd_report,
-                 .service = &service, .queries_ignore_time = true);
+                 .service = &service, .queries_ignore_time = true, .budget = UINT64_MAX);

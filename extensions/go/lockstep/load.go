@@ -62,6 +62,7 @@ var load = sync.OnceValue(func() error {
 	definition.name = C.CString(machine.Name)
 	definition.version = C.CString(machine.Version)
 	definition.queries_ignore_time = C.bool(machine.QueriesIgnoreTime)
+	definition.budget = C.uint64_t(machine.Budget)
 	removeMissingCallbacks(definition)
 
 	var files descriptorpb.FileDescriptorSet

@@ -61,6 +61,10 @@ type Machine struct {
 
 	// QueriesIgnoreTime promises that no query calls [View.Now]. Queries then never wait for a refresh of the time.
 	QueriesIgnoreTime bool
+
+	// Budget is the budget of each command, timer and answer; see [View.Allow]. Zero means 100,000. A larger budget
+	// raises the CPU limit in proportion, so math.MaxUint64 removes both limits.
+	Budget uint64
 }
 
 // Job is a job that has ended. See [Tx.AddJob].

@@ -180,6 +180,16 @@ func (v *View) Usage() (usedBytes, quotaBytes uint64) {
 	return uint64(usage.bytes), uint64(usage.quota_bytes)
 }
 
+// Allow raises the budget of this call to at least budget, and lifts its limit of 2 s of CPU time. Call it before the
+// work. All other calls wait meanwhile, so prefer to split large work into batches.
+//
+// Each access to a key or an index entry costs 1, plus 1 for each KiB. A command, timer or answer that exceeds its
+// budget is undone and rejected. A query has no budget, and each of its accesses restarts the count of CPU time.
+func (v *View) Allow(budget uint64) {
+	v.mustBeOpen()
+	C.lockstep_allow(C.go_current.state, C.uint64_t(budget))
+}
+
 // Logf writes to the node's log, formatted as by fmt.Sprintf. Every replica logs the commands that it applies.
 func (v *View) Logf(format string, arguments ...any) {
 	v.mustBeOpen()

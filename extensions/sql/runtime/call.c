@@ -250,6 +250,7 @@ static const struct lockstep_service *sql_wrap_service(const struct lockstep_ser
 static struct lockstep_managed sql_wrap_definition(struct lockstep_managed definition)
 {
     definition.catch_exceptions = NULL;
+    definition.budget = UINT64_MAX; /* limits.c counts steps instead */
     definition.init = sql_on_init;
     definition.tables = sql_on_tables;
     definition.report = sql_on_report;

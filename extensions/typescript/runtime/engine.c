@@ -496,6 +496,7 @@ static void engine_run_top_level(const uint8_t *bytecode, size_t bytes)
         .handles = engine_handles,
         .tables = engine_tables,
         .check = engine_check,
+        .budget = UINT64_MAX, /* the engine counts steps instead */
     };
 
     /* Collect garbage before saving, so that calls do not start with any. */

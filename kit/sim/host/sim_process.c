@@ -27,6 +27,7 @@ struct sim_process {
     char state_directory[64];
     struct runner *runner;
     bool hangs[RUNNER_THREADS];
+    uint64_t hung_ns;          /* when the state machine's thread began to hang */
     enum runner_thread thread; /* the thread that works */
     uint64_t spent_ns;         /* in calls of the state machine's thread */
     jmp_buf failure_jump;      /* a simulated crash or hang jumps out of the state machine's call */
@@ -94,6 +95,11 @@ _Noreturn void sim_process_hang(void)
 {
     sim_reader_fail(CAUSE_CALL_TIMEOUT, 0,
                     ((struct channel_board *)working->interface.memory)->setup.reader_timeout_ns);
+
+    if (working->thread == RUNNER_MACHINE) {
+        working->hung_ns = *working->host->site->now_ns;
+        runner_on_hang(working->runner);
+    }
 
     working->hangs[working->thread] = true;
     longjmp(working->failure_jump, 1);
@@ -296,6 +302,14 @@ static uint64_t sim_process_major_faults(struct node_process *interface)
     return ((struct sim_process *)interface)->host->major_faults;
 }
 
+/* Only a hang uses CPU time, unless it waits for the disk. */
+static uint64_t sim_process_cpu_ns(struct node_process *interface)
+{
+    const struct sim_process *process = (struct sim_process *)interface;
+    const bool spins = process->hangs[RUNNER_MACHINE] && !process->host->has_cold_cache;
+    return spins ? *process->host->site->now_ns - process->hung_ns : 0;
+}
+
 static void sim_process_on_close(struct node_process *interface)
 {
     struct sim_process *process = (struct sim_process *)interface, **link = &process->host->processes;
@@ -322,6 +336,7 @@ int sim_process_start(void *context, const char *directory, const struct runner_
                       .allocated_bytes = sim_process_resident_bytes,
                       .waits_for_disk = sim_process_waits_for_disk,
                       .major_faults = sim_process_major_faults,
+                      .cpu_ns = sim_process_cpu_ns,
                       .close = sim_process_on_close},
         .host = host,
         .next = host->processes,

@@ -23,8 +23,8 @@
  *
  * Faults. A state machine runs in a process of its own. If the state machine crashes, exits, hangs or answers FATAL,
  * lockstep terminates that process and starts the state machine again from the newest snapshot. A command that fails
- * twice on most replicas is skipped, and its client gets an error. A command counts as applied once the state machine
- * has asked for the next one, so report a failure before that.
+ * twice on most replicas, or reaches cpu_limit_ms once, is skipped, and its client gets an error. A command counts as
+ * applied once the state machine has asked for the next one, so report a failure before that.
  *
  * Threads. lockstep never makes two calls on a state machine at the same time, with one exception: if the state machine
  * has snapshot_begin, snapshot_write runs concurrently with the other calls.
@@ -270,6 +270,13 @@ struct lockstep_host {
     /* Since 0.7. Not 0 if this file runs in place of another one, with --substitute-for. Only for a runtime that
      * records which file has written the state. */
     int (*is_substitute)(void *context);
+
+    /* Since 0.7. Replace `cpu_limit_ms` of struct lockstep_machine for the rest of the current command or query, and
+     * begin to count again. 0 = no limit. Takes a few ns. */
+    void (*limit_cpu)(void *context, uint32_t ms);
+
+    /* Since 0.7. For a runtime: the current call has used more than half of its budget, which `status` then reports. */
+    void (*report_budget)(void *context, uint64_t used, uint64_t budget);
 };
 
 /* 128 bits that stand for the whole state. Equal states must have equal hashes on every host; different states
@@ -396,6 +403,12 @@ struct lockstep_machine {
      * lost. Some snapshots are still written without a fork: the one for an upgrade, for example, and all while the
      * process has MAP_SHARED memory, which a fork does not freeze. Excludes snapshot_begin. */
     uint64_t snapshot_in_fork LOCKSTEP_OPTIONAL;
+
+    /* Since 0.7. A command or a query that uses this much CPU time without calling host->progress counts as an endless
+     * loop, and fails immediately. Time spent waiting for the CPU or the disk does not count. The limit applies neither
+     * to replays nor to queries in a forked process, and host->limit_cpu changes it for one call. 0 = calls end only
+     * after runner.call_timeout, and a command is then tried twice. */
+    uint64_t cpu_limit_ms LOCKSTEP_OPTIONAL;
 };
 
 /* The symbol that a plugin exports. This declaration makes the symbol visible; define it like this:

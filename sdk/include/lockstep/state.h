@@ -21,6 +21,8 @@
  * lockstep then rejects the call with a code of enum lockstep_refusal (errors.h), whatever the call returns. If memory
  * runs out, the replica restarts. In both cases every lockstep_next() of the call returns false from then on.
  *
+ * A call has a budget of accesses to the state, and a limit of CPU time; see lockstep_allow().
+ *
  * lockstep may interrupt a long query, drop its result, and run it again in another process. A loop over a range then
  * ends early; see lockstep_should_return().
  *
@@ -48,6 +50,10 @@ extern "C" {
 
 /* For lockstep_table(): the number of rows is unknown, because counting them would take a scan. */
 #define LOCKSTEP_UNCOUNTED UINT64_MAX
+
+/* The default limits of a call; see lockstep_allow(). */
+#define LOCKSTEP_BUDGET_DEFAULT       100000
+#define LOCKSTEP_CPU_LIMIT_MS_DEFAULT 2000
 
 /* The most keys that are prefetched together. */
 #define LOCKSTEP_PREFETCH_KEYS_MAX 16
@@ -161,6 +167,7 @@ struct lockstep_state_calls {
     uint64_t (*new_id)(struct lockstep_state *state);
     /* For libraries: tell the author of something that may be a mistake. Only the kit shows the text. */
     void (*advise)(struct lockstep_state *state, const char *text);
+    void (*allow)(struct lockstep_state *state, uint64_t budget);
 };
 
 /* The first argument of every call; valid until the call returns. */
@@ -280,6 +287,10 @@ struct lockstep_managed {
 
     /* The tables whose indexes lockstep maintains, and whose rows the tools show (lockstep/table.h). */
     const struct lockstep_schema *schema LOCKSTEP_OPTIONAL;
+
+    /* The budget of each command, timer and answer; see lockstep_allow(). 0 = LOCKSTEP_BUDGET_DEFAULT. A larger budget
+     * raises the CPU limit of all calls in proportion, so UINT64_MAX removes both limits. */
+    uint64_t budget LOCKSTEP_OPTIONAL;
 };
 #undef LOCKSTEP_CATCHER
 
@@ -358,6 +369,20 @@ static inline uint64_t lockstep_write_bytes_max(const struct lockstep_state *sta
     const uint64_t bytes = 2 * state->host->first_quota_bytes;
     const uint64_t bytes_min = 32 << 20;
     return bytes > bytes_min ? bytes : bytes_min;
+}
+
+/* Raise the budget of this call to at least `budget`, and lift its CPU limit. Call this before the work. All other
+ * calls wait meanwhile, so prefer to split large work into batches.
+ *
+ * Each get, put, deletion, count or step of a scan costs 1, also for an index entry, plus 1 for each KiB of its value.
+ * A command, timer or answer that exceeds its budget is rejected with LOCKSTEP_BAD_SIZE on all replicas. Its scans then
+ * end. If it continues for another 10,000, lockstep_get() sets the value but returns false, and changes are ignored.
+ *
+ * A command, timer or answer that uses LOCKSTEP_CPU_LIMIT_MS_DEFAULT of CPU time counts as a crash. So does a query that
+ * uses as much without any access to the state. Queries have no budget, and other calls have neither limit. */
+static inline void lockstep_allow(struct lockstep_state *state, uint64_t budget)
+{
+    state->calls->allow(state, budget);
 }
 
 /* --- timers and jobs. They count towards the quota, and outlive upgrades. --- */

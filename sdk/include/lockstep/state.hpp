@@ -431,6 +431,9 @@ public:
      * name a row or a timer: std::to_string(state.new_id()). Not allowed in a query. */
     uint64_t new_id() const { return lockstep_new_id(state_); }
 
+    /* Raise this call's budget of accesses to the state, and lift its CPU limit; see lockstep_allow(). */
+    void allow(uint64_t budget) const { lockstep_allow(state_, budget); }
+
     /* Look up a key. If T is a message and the value is not one, this throws an Error that names the key and the type.
      * The call is then rolled back, and rejected with LOCKSTEP_FAULTED. */
     template <class T = std::string_view>

@@ -33,6 +33,11 @@ enum machine_pause {
     PAUSE_QUERIES,
 };
 
+struct long_call_limits {
+    uint64_t command_ns; /* also for timers and answers */
+    uint64_t query_ns;
+};
+
 struct apply {
     NODE_LAYER_BELOW(replication);
     uint64_t lag_ns;          /* lag.c: the apply lag as of the last iteration */
@@ -64,6 +69,8 @@ struct apply {
     void (*on_state_replaced)(void *listener, log_position next, bool with_log);
     /* The child that answers clients is about to be closed. is_blamed: as child_is_blamed(). */
     void (*on_machine_ending)(void *listener, bool is_blamed);
+    /* Append the names of the active version's methods that have run this long on this node, with their times. */
+    void (*list_long_calls)(void *listener, struct long_call_limits limits, char *text, size_t capacity);
 
     /* Each of these structs is defined in the file of its name. */
     struct node_answers *answers;

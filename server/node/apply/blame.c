@@ -9,15 +9,21 @@
 #include <signal.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/text.h"
 #include "server/node/apply/children_internal.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
 #include "server/node/apply/versions.h"
 
 enum { FAULTS_TO_GIVE_UP = 2 }; /* after this many faults, an optional callback is no longer called */
 
 /* An interrupted query that has not returned after this time probably waits for the rest of its rows. */
 #define INTERRUPTED_NS_MAX (1000 * NODE_MS)
+
+/* Reading a child's CPU clock takes system calls, so a quick call never pays for it. */
+#define CPU_READ_NS (100 * NODE_MS)
 
 /* --- the end of a child ---------------------------------------------------------------------------------------- */
 
@@ -205,16 +211,61 @@ static bool child_shows_garbage(const struct apply *apply, const struct child *c
     return (had_started && !status->started) || (status->at_end && child->end.index == 0);
 }
 
-/* Whether the call has timed out, and has had time to record a backtrace. */
-static bool child_has_timed_out(const struct apply *apply, const struct child_private *c)
+/* Whether the CPU limit applies to the current call. Among commands, it applies only to the first attempt at one that no
+ * member is known to have applied. So a slower replica can always follow a faster one, and a replay can repeat it. */
+static bool child_call_has_cpu_limit(struct apply *apply, const struct child *child)
+{
+    const struct runner_call *call = &child->status.call;
+    if (call->cpu_limit_ms == 0 || child != apply->machine->child) return false;
+    if (call->kind != CALL_APPLY) return call->kind == CALL_QUERY;
+
+    const bool is_replay =
+        call->at.position <= apply->machine->reached.position || call->at.index <= apply->machine->replay_index;
+    return !is_replay && call->at.position > child->plan.suspects_last && node_member_past(apply, call->at) == 0;
+}
+
+void child_watch_cpu(struct apply *apply, struct child_private *c, bool restarts)
+{
+    struct cpu_watch *watch = &c->cpu;
+    if (restarts) {
+        *watch = (struct cpu_watch){0};
+        return;
+    }
+
+    watch->elapsed_ns += apply->passed_ns;
+    if (watch->elapsed_ns < watch->read_ns + CPU_READ_NS || watch->is_over_limit) return;
+
+    const uint64_t cpu_ns = c->child.process->cpu_ns(c->child.process);
+    if (watch->read_ns == 0) watch->first_cpu_ns = cpu_ns;
+    watch->read_ns = watch->elapsed_ns;
+
+    /* A guest's kernel may count a pause of its host as CPU time, which elapsed_ns leaves out. */
+    const uint64_t limit_ns = c->child.status.call.cpu_limit_ms * NODE_MS;
+    watch->is_over_limit = cpu_ns >= watch->first_cpu_ns + limit_ns && watch->elapsed_ns >= limit_ns &&
+                           child_call_has_cpu_limit(apply, &c->child);
+}
+
+static bool child_is_overdue(const struct apply *apply, const struct child_private *c)
+{
+    return c->hung_ns >= apply->options.call_timeout_ns || c->cpu.is_over_limit;
+}
+
+/* Whether the call is overdue, and has had time to record a backtrace, and the mark of its command. */
+static bool child_has_timed_out(const struct apply *apply, struct child_private *c)
 {
     struct node_process *process = c->child.process;
-    if (c->hung_ns < apply->options.call_timeout_ns) return false;
-    if (process->ask_backtrace == NULL || channel_shows_hang(c->child.channel.board)) return true;
+    const struct runner_call *call = &c->child.status.call;
+    if (!child_is_overdue(apply, c)) {
+        c->overdue_ns = 0;
+        return false;
+    }
 
-    const uint64_t overdue_ns = c->hung_ns - apply->options.call_timeout_ns;
-    if (overdue_ns < apply->passed_ns) process->ask_backtrace(process); /* once, when the timeout passes */
-    return overdue_ns >= CHILD_BACKTRACE_NS;
+    const bool awaits_mark = c->cpu.is_over_limit && call->kind == CALL_APPLY && !call->has_suspect;
+    if (process->ask_backtrace == NULL || (channel_shows_hang(c->child.channel.board) && !awaits_mark)) return true;
+
+    if (c->overdue_ns == 0) process->ask_backtrace(process);
+    c->overdue_ns += MAX(apply->passed_ns, 1);
+    return c->overdue_ns >= CHILD_BACKTRACE_NS;
 }
 
 /* Ends a child whose call has timed out. A disk can retry a bad sector for minutes before it reports an error, and the
@@ -224,7 +275,10 @@ static void child_time_out(struct apply *apply, struct child *child, uint16_t ca
 {
     const bool is_stuck_in_read = child->tables.manifest.count != 0 && !channel_shows_hang(child->channel.board) &&
                                   child->process->waits_for_disk(child->process);
-    if (is_stuck_in_read) {
+    if (child_private(child)->cpu.is_over_limit) {
+        const int32_t limit_ms = (int32_t)child->status.call.cpu_limit_ms;
+        child_blame(apply, child, (struct machine_fault){call, CAUSE_CALL_TIMEOUT, limit_ms}, "");
+    } else if (is_stuck_in_read) {
         storage_tables_suspect(apply->storage, 0);
         node_child_lose_tables(apply, child);
     } else {
@@ -237,8 +291,7 @@ static void child_time_out(struct apply *apply, struct child *child, uint16_t ca
 static bool child_fault_is_excused(struct apply *apply, struct child_private *c, bool is_idle)
 {
     const struct child *child = &c->child;
-    bool has_fault =
-        child->status.failed || child->process->ended != CAUSE_NONE || c->hung_ns >= apply->options.call_timeout_ns;
+    bool has_fault = child->status.failed || child->process->ended != CAUSE_NONE || child_is_overdue(apply, c);
     return has_fault && c->step == STEP_ENTRIES && (!is_idle || !child_range_check(apply, c));
 }
 

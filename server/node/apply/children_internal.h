@@ -12,6 +12,14 @@
 enum child_job { JOB_NONE, JOB_HEAD, JOB_STATE, JOB_ENTRIES };
 enum child_step { STEP_HEAD, STEP_FILE, STEP_STATE, STEP_ENTRIES };
 
+/* The CPU time of the current call, since it began or last restarted the count. All zero at that moment. */
+struct cpu_watch {
+    uint64_t elapsed_ns;
+    uint64_t read_ns;      /* elapsed_ns at the last reading of the CPU clock; 0 = there was none */
+    uint64_t first_cpu_ns; /* the first reading */
+    bool is_over_limit;
+};
+
 struct child_private {
     struct child child; /* must be first: owners get a pointer to this member */
     enum child_step step;
@@ -32,8 +40,10 @@ struct child_private {
     /* The snapshot that this child is writing. */
     enum state_purpose wanted, streaming; /* of the requested snapshot, and of the one in progress */
     raft_index streaming_index;
-    bool had_queries;                /* at the previous look, queries could have run */
-    uint64_t hung_ns;                /* the part of stuck_ns since the call last reported progress */
+    bool had_queries; /* at the previous look, queries could have run */
+    uint64_t hung_ns; /* the part of stuck_ns since the call last reported progress */
+    struct cpu_watch cpu;
+    uint64_t overdue_ns;             /* since the call has timed out, and was asked for a backtrace; 0 = it was not */
     uint64_t interrupted_ns;         /* for how long the current query has ignored its interruption */
     struct mailbox *sink;            /* NULL: the bytes are dropped */
     struct child_private *successor; /* the child to which `sink` belongs; NULL = the sink belongs to snapshots.c */
@@ -94,6 +104,9 @@ void child_blame(struct apply *apply, struct child *child, struct machine_fault 
 
 /* Whether a callback with this many faults is disabled for the child. */
 bool child_does_without(const struct apply *apply, const struct child *child, unsigned faults);
+
+/* Advances c->cpu. restarts: the call is another one, or has shown a sign of life. */
+void child_watch_cpu(struct apply *apply, struct child_private *c, bool restarts);
 
 /* Ends the child if it has failed. Garbage is checked first, because the other checks trust the status. */
 void child_detect_fault(struct apply *apply, struct child_private *c, bool had_started, bool is_idle);

@@ -411,6 +411,8 @@ static bool dry_run_has_compared(struct apply *apply)
 
     dry_run_note_misreading(apply);
     dry_run_plan_add_warnings(details, t->candidate);
+    if (node_machine_status(apply)->started && node_machine_status(apply)->cpu_limit_ms == 0)
+        dry_run_plan_add_long_calls(apply, details, t->candidate);
 
     node_child_close(apply, &t->original);
     return true;

@@ -26,4 +26,8 @@ bool dry_run_plan_add_findings(struct dry_run_details *details, const struct chi
 /* Add what the candidate's restore() has warned of. */
 void dry_run_plan_add_warnings(struct dry_run_details *details, const struct child *candidate);
 
+/* The active version's calls have no limits. If the candidate's have, add the methods that may not fit them. */
+void dry_run_plan_add_long_calls(const struct apply *apply, struct dry_run_details *details,
+                                 const struct child *candidate);
+
 #endif

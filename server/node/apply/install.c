@@ -66,6 +66,9 @@ static raft_index install_state_needed(const struct apply *apply)
     raft_index needed = node_state_differs(apply) ? apply->diverged_at : apply->machine->halt.at.index;
     if (needed == 0 || (node_state_differs(apply) && !node_divergence_wants_state(apply))) return 0;
 
+    /* The next attempt has no CPU limit, and costs less than a transfer. */
+    if (!node_state_differs(apply) && fault_is_cpu_limit(apply->machine->halt.fault)) return 0;
+
     /* Another member's state may contain the very command that is about to be skipped (X5). */
     if (apply->skip_promise.at.index != 0 || node_machine_change_is_pending(apply)) return 0;
     if (apply->options.snapshot_after_bytes == 0) return 0;

@@ -8,6 +8,7 @@
  * the node rejects commands and queries, but still replicates and votes, and retries with growing pauses.
  *
  *   a fault ──> start again ──> the same fault at the same place ──> halted (X4)
+ *   a new command reaches its CPU limit ──> halted
  *   halted  ──> a machine change, a state transfer, or a later try that passes the place ──> runs
  *   the child reaches the end of its version ──> a successor starts from its snapshot ──> replaces the child
  *   the child has leaked too much within one entry ──> the same, with the same version
@@ -206,8 +207,11 @@ static void machine_count_fault(struct apply *apply, const struct child *child)
     bool is_first = child->fault.call == CALL_APPLY && at.position != child->plan.suspects_last;
     bool is_repeated = !is_optional && !is_first && log_point_compare(at, m->fault_at) == 0;
 
+    /* Spent CPU time is no accident of the host, and a second attempt would take all of runner.call_timeout. */
+    bool has_spun = fault_is_cpu_limit(child->fault) && is_first && child->status.call.has_suspect;
+
     /* An unreadable SSTable is met at no particular place in the log, and a restart does not repair it (DK30). */
-    if (is_repeated || child->has_unreadable_table) machine_halt_at(apply, child, at);
+    if (is_repeated || has_spun || child->has_unreadable_table) machine_halt_at(apply, child, at);
 
     m->fault_at = at;
     if (child->fault.call == CALL_APPLY) {

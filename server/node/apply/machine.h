@@ -11,7 +11,7 @@
 /* The advice when the active version cannot hand its state over. The argument is the version_hex(). */
 #define NODE_SUBSTITUTE_ADVICE "start the nodes with a fixed build and --substitute-for %.12s"
 
-/* The place that the state machine could not pass twice (X4). */
+/* The place that the state machine could not pass (X4). */
 struct machine_halt {
     struct log_point at;                     /* index 0 = the machine is not halted */
     struct machine_fault fault, shown_fault; /* see child_shown_fault() */

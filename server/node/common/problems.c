@@ -232,8 +232,9 @@ const struct problem_kind problem_kinds[] = {
             .cell = "machine halted",
             .sentence = "The state machine of NODE cannot apply a command.",
             .advice = "Fix the cause that `lockstep status` names, or upgrade to a fixed version.",
-            .meaning = "The state machine has failed twice at the same place in the log. The node applies nothing "
-                       "after that place, but it still stores log entries and votes.",
+            .meaning = "The state machine has failed twice at the same place in the log, or a new command has reached "
+                       "its CPU limit. The node applies nothing after that place, but it still stores log entries and "
+                       "votes.",
             .by_itself = "The node tries again, and asks for a state transfer from a member that has passed the "
                          "command. If no member can apply the command, the leader skips it, unless the configuration "
                          "forbids that or a client may have seen a result.",
@@ -643,6 +644,21 @@ const struct problem_kind problem_kinds[] = {
                 "positions. Reproduce one with the `lockstep machine replay` command next to it, and deploy a fix with "
                 "`lockstep machine upgrade`. To roll back, give it the previous version's SHA-256 from `lockstep "
                 "machine versions`.",
+        },
+    [PROBLEM_BUDGET_NEAR] =
+        {
+            .code = "budget_near",
+            .level = LEVEL_WARN,
+            .cell = "",
+            .sentence = "A call of the state machine has used over half of its budget.",
+            .advice = "Split its work into batches, or raise its budget with lockstep_allow().",
+            .meaning = "A command, timer or answer has a budget of accesses to the state, by default 100,000. Beyond "
+                       "that it is rejected, and a timer or an answer becomes a dead letter. A method that visits a "
+                       "growing table will get there.",
+            .by_itself = "The problem ends 25 hours after the last such call, or when another version takes over.",
+            .to_do = "Let the method handle a bounded number of rows, and continue from a timer. Or let it raise its "
+                     "own budget with lockstep_allow(), which is allow() in C++ and Rust, and Allow() in Go. All other "
+                     "calls wait while it runs. Deploy the change with `lockstep machine upgrade`.",
         },
     [PROBLEM_CALLS_REJECTED] =
         {

@@ -593,12 +593,13 @@ static void alerts_application(struct health *health, const struct overview_appl
                      text_about_duration(application->messages.age_ms).text);
 }
 
-/* Every replica meets the same faults in commands and timers, so they are a problem of the cluster. */
+/* Every replica meets the same faults and costs in commands and timers, so they are a problem of the cluster. */
 static void alerts_faults(struct health *health)
 {
     struct problem_text text;
     if (node_commands_keep_faulting(health, &text))
         alerts_raise_text(health, OVERVIEW_NOBODY, PROBLEM_CALLS_FAULTING, 0, &text);
+    if (node_budget_is_near(health, &text)) alerts_raise_text(health, OVERVIEW_NOBODY, PROBLEM_BUDGET_NEAR, 0, &text);
 }
 
 /* --- an update --- */

@@ -164,12 +164,21 @@ const struct overview *node_overview_read(struct health *health, const struct no
 /* --- profile.c: the state machine's calls by method. */
 /* Take over what the state machine has counted so far. The node owns the result (profile.h). O(methods). */
 const struct call_profile *node_profile_collect(struct health *health);
+/* The result of the last such collection. */
+const struct call_profile *node_profile_view(const struct health *health);
 /* Call this before the child that answers clients is closed. is_blamed: as child_is_blamed(). */
 void node_profile_end_child(struct health *health, bool is_blamed);
 /* List the fault of a query or a rehearsal that another member has run. */
 void node_profile_fault_message(struct health *health, const struct transport_message *message);
 /* Whether faults of commands and timers are a problem of the cluster. If so, *ret has the fact. */
 bool node_commands_keep_faulting(const struct health *health, struct problem_text *ret);
+
+/* --- costs.c --- */
+
+/* Whether a method has recently used over half of its budget. If so, *ret has the fact. */
+bool node_budget_is_near(const struct health *health, struct problem_text *ret);
+/* As list_long_calls() of struct apply. */
+void node_list_long_calls(struct health *health, struct long_call_limits limits, char *text, size_t capacity);
 
 /* --- quota.c --- */
 

@@ -52,6 +52,7 @@ struct node_profile {
     struct counted_row {
         struct profiled_method *method; /* NULL = the row's key is invalid */
         struct method_totals totals;
+        uint64_t costly_calls;
     } rows[PROFILE_METHODS_MAX];
 };
 
@@ -115,14 +116,20 @@ static uint64_t profile_take_increase(uint64_t value, uint64_t *counted)
     return increase;
 }
 
-/* If earlier versions have used up the names, forget them. Otherwise a version that has named calls after its input
- * would hide the methods of all later ones. */
+/* Forget the costs of earlier versions, and also their names if they have used up all. Otherwise a version that has
+ * named calls after its input would hide the methods of all later ones. */
 static void profile_begin_child(struct node_profile *profile, const struct version_id *version)
 {
     struct call_profile *view = &profile->view;
     const bool is_new = !version_same(version, &profile->version);
     profile->version = *version;
-    if (!is_new || view->method_count < PROFILE_METHODS_MAX) return;
+    if (!is_new) return;
+
+    for (struct profiled_method *method = view->methods; method < view->methods + view->method_count; method++) {
+        method->longest_ns = 0;
+        method->costly = (struct costly_call){0};
+    }
+    if (view->method_count < PROFILE_METHODS_MAX) return;
 
     view->method_count = PROFILE_FIXED_ROWS;
     view->faulted.count = view->slow.count = 0;
@@ -144,6 +151,10 @@ static void profile_collect_counts(struct health *health, const struct profile_t
     for (size_t i = 0; i < profile->row_count; i++) {
         struct counted_row *row = &profile->rows[i];
         if (row->method == NULL) continue;
+
+        if (profile_take_increase(table->rows[i].costly_calls, &row->costly_calls) > 0)
+            row->method->costly =
+                (struct costly_call){table->rows[i].budget_used, table->rows[i].budget, health->now_ns};
 
         row->method->totals.spent_ns += profile_take_increase(table->rows[i].spent_ns, &row->totals.spent_ns);
         for (enum profile_outcome outcome = 0; outcome < PROFILE_OUTCOMES; outcome++) {
@@ -241,8 +252,11 @@ static void profile_take_record(struct health *health, const struct mailbox_reco
     if (record->count < sizeof call.record) return;
 
     memcpy(&call.record, record->bytes, sizeof call.record);
-    call.method = profile_method_at(health, call.record.row);
-    if (call.method == NULL) return;
+    struct profiled_method *method = profile_method_at(health, call.record.row);
+    if (method == NULL) return;
+
+    call.method = method;
+    if (record->type == RECORD_SLOW_CALL) method->longest_ns = MAX(method->longest_ns, call.record.spent_ns);
 
     call.backtrace.file = *node_version_file(&health->apply, &health->machine->child->version);
     memcpy(call.backtrace.offsets, call.record.backtrace, sizeof call.backtrace.offsets);
@@ -364,6 +378,11 @@ const struct call_profile *node_profile_collect(struct health *health)
     }
 
     health->profile->view.collected_ns = health->now_ns;
+    return &health->profile->view;
+}
+
+const struct call_profile *node_profile_view(const struct health *health)
+{
     return &health->profile->view;
 }
 

@@ -20,9 +20,8 @@
 
 enum {
     LIST_KEPT_BYTES_MAX = 4 << 20, /* a larger list of events is freed after its call */
-    PROGRESS_CHANGES_PER_PAIR = 8,
-    PAIRS_PER_POLL = 32,        /* a poll costs about as much as a pair */
-    POLL_BYTES_PER_PAIR = 4096, /* a large value counts as further pairs */
+    PAIRS_PER_POLL = 32,           /* a poll costs about as much as a pair */
+    POLL_BYTES_PER_PAIR = 4096,    /* a large value counts as further pairs */
     CHANGE_OVERHEAD_BYTES =
         2 * LOCKSTEP_STATE_OVERHEAD_BYTES, /* a record or tombstone, and its entry in the undo log */
     /* Only the entity runtime distinguishes jobs by bucket. */
@@ -145,6 +144,7 @@ void managed_call_put(struct managed_call *call, enum managed_keyspace keyspace,
 {
     managed_change_begin(call);
     managed_call_count_write(call, CHANGE_OVERHEAD_BYTES + key.count + value.count);
+    (void)managed_budget_spend(call, value.count);
     if (call->map->put(call->map, keyspace, key, value) == 0)
         managed_change_end(call, value.count);
     else
@@ -154,6 +154,7 @@ void managed_call_put(struct managed_call *call, enum managed_keyspace keyspace,
 bool managed_call_remove(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_bytes key)
 {
     managed_change_begin(call);
+    (void)managed_budget_spend(call, 0);
     const int value_bytes = call->map->remove(call->map, keyspace, key);
     if (value_bytes == LOCKSTEP_ENOMEM) managed_call_fail_no_memory(call);
     if (value_bytes < 0) return false;
@@ -172,7 +173,9 @@ static bool managed_get(struct lockstep_state *state, struct lockstep_bytes key,
 
     const struct lockstep_bytes value = call->map->get(call->map, MANAGED_PAIRS, key);
     if (value.at != NULL && ret_value != NULL) *ret_value = value;
-    return value.at != NULL;
+
+    /* Far beyond the budget the value is still set, for code that ignores the result. */
+    return managed_budget_spend(call, value.count) && value.at != NULL;
 }
 
 /* Nearly every command comes here, and flattening saves it a call. */
@@ -216,7 +219,11 @@ bool managed_call_next(struct managed_call *call, enum managed_keyspace keyspace
     /* An interrupted query still gets the first pair of each range, because the author may know that it exists. */
     if (!call->may_change && range->key.count > 0 && managed_call_is_interrupted(call, range)) return false;
 
-    return call->failure == 0 && call->map->next(call->map, keyspace, range);
+    if (call->failure != 0) return false;
+
+    const bool exists = call->map->next(call->map, keyspace, range);
+    (void)managed_budget_spend(call, exists ? range->value.count : 0);
+    return exists;
 }
 
 static bool managed_next(struct lockstep_state *state, struct lockstep_range *range)
@@ -224,10 +231,18 @@ static bool managed_next(struct lockstep_state *state, struct lockstep_range *ra
     return managed_call_next(managed_call_of(state), MANAGED_PAIRS, range);
 }
 
+uint64_t managed_call_count(struct managed_call *call, enum managed_keyspace keyspace,
+                            const struct lockstep_range *range)
+{
+    if (call->failure != 0) return 0;
+
+    (void)managed_budget_spend(call, 0);
+    return call->map->count(call->map, keyspace, range);
+}
+
 static uint64_t managed_count(struct lockstep_state *state, const struct lockstep_range *range)
 {
-    struct managed_call *call = managed_call_of(state);
-    return call->failure == 0 ? call->map->count(call->map, MANAGED_PAIRS, range) : 0;
+    return managed_call_count(managed_call_of(state), MANAGED_PAIRS, range);
 }
 
 static struct lockstep_usage managed_usage(struct lockstep_state *state)
@@ -376,7 +391,7 @@ static bool managed_timer_get(struct lockstep_state *state, struct lockstep_byte
 {
     struct managed_call *call = managed_call_of(state);
     struct system_row row;
-    const bool exists = managed_call_allows_timer(call, name) &&
+    const bool exists = managed_call_allows_timer(call, name) && managed_budget_spend(call, 0) &&
                         managed_rows_find(&managed_of_call(call)->background, MANAGED_ROW_TIMER,
                                           slice_of_bytes(name.at, name.count), &row);
     if (exists && ret_time_ns != NULL) *ret_time_ns = row.due_ns;
@@ -479,6 +494,7 @@ static const struct lockstep_state_calls managed_calls = {
     .prefetch = managed_prefetch_keys,
     .new_id = managed_new_id,
     .advise = managed_ignore_advice,
+    .allow = managed_allow,
 };
 
 /* --- the beginning and the end of a call --- */
@@ -494,8 +510,11 @@ struct lockstep_state *managed_call_begin(struct managed_call *call, const struc
     call->has_jobs = false;
     call->scanned_tables = 0;
 
-    call->progress_left =
-        PROGRESS_CHANGES_PER_PAIR * (call->totals[MANAGED_PAIRS]->count + call->totals[MANAGED_ROWS]->count);
+    /* Within the default budget, no change counts as progress, so the CPU limit covers the whole call. */
+    managed_budget_set(call, command != NULL ? call->default_budget : BUDGET_UNLIMITED);
+    call->progress_left = 0;
+    if (call->budget > LOCKSTEP_BUDGET_DEFAULT) managed_budget_allow_progress(call);
+
     call->written_bytes = 0;
     call->failure = 0;
     call->reply_bytes = 0;
@@ -506,7 +525,10 @@ struct lockstep_state *managed_call_begin_query(struct managed_call *call, const
 {
     /* The first poll comes early, so that the kit can interrupt a loop over only a few pairs. */
     call->pairs_until_poll = 0;
-    return managed_call_begin(call, asker, false);
+    struct lockstep_state *state = managed_call_begin(call, asker, false);
+
+    managed_budget_set(call, call->cpu_limit_ms != 0 ? BUDGET_OF_QUERY : BUDGET_UNLIMITED);
+    return state;
 }
 
 static void managed_events_publish(const struct managed_call *call, struct lockstep_replies *replies)
@@ -555,6 +577,9 @@ int managed_call_end(struct managed_call *call, int returned, struct lockstep_re
     int result = call->failure != 0 ? call->failure : returned;
     call->is_open = false;
 
+    if (call->budget_left < call->budget >> 1) managed_budget_report(call);
+    managed_budget_set(call, BUDGET_UNLIMITED);
+
     /* Only a rejection is undone. After a fault the state is discarded anyway. */
     if (result > 0 && call->has_jobs) managed_of_call(call)->counts = call->before_jobs;
     const int rc = result > 0 ? call->map->rollback(call->map) : call->map->commit(call->map);
@@ -577,6 +602,7 @@ void managed_call_open(struct managed_call *call, const struct lockstep_host *ho
     buffer_open(&call->events, SIZE_MAX / 4);
     call->job_events.event = managed_hold_job_event;
     call->no_command = (struct lockstep_command){.size = sizeof call->no_command, .client = ""};
+    managed_budget_open(call, host->definition);
 
     call->map = host->map;
     for (unsigned i = 0; i < MANAGED_KEYSPACES; i++) call->totals[i] = call->map->totals(call->map, i);

@@ -142,6 +142,7 @@ static int delivery_call(struct managed *managed, const struct delivery *deliver
     command.client = client;
 
     (void)managed_call_begin(call, &command, true);
+    managed_limit_cpu(call, call->cpu_limit_ms); /* an earlier part of this command may have lifted it */
     lockstep_name_call(&call->interface, delivery_handler_name(delivery));
     call->is_counted = false;
     const int returned = managed_run_author(managed, delivery_call_handler, &(struct delivery_run){managed, delivery});

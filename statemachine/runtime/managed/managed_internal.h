@@ -57,6 +57,10 @@ struct managed_call {
      * LOCKSTEP_ENOMEM. */
     int failure;
     uint64_t scanned_tables; /* a bit for each table of the schema, once this call may meet its own writes there */
+    int64_t budget;          /* of this call; or BUDGET_UNLIMITED, also between calls; or BUDGET_OF_QUERY */
+    int64_t budget_left;     /* negative once the budget is exceeded */
+    int64_t default_budget;  /* of commands, timers and answers */
+    uint32_t cpu_limit_ms;   /* 0 = none */
     uint64_t progress_left;  /* how many more changes count as progress */
     uint64_t change_count;   /* since the start; a change counts once more for each KiB */
     uint64_t written_bytes;  /* by this call (MS17) */
@@ -159,14 +163,58 @@ void managed_call_put(struct managed_call *call, enum managed_keyspace keyspace,
                       struct lockstep_bytes value);
 bool managed_call_remove(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_bytes key);
 
-/* lockstep_next() in any keyspace. */
+/* lockstep_next() and lockstep_count() in any keyspace. */
 bool managed_call_next(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_range *range);
+uint64_t managed_call_count(struct managed_call *call, enum managed_keyspace keyspace,
+                            const struct lockstep_range *range);
 
 /* Append bytes from the `events` of an earlier call. A lack of memory sets call->failure. */
 void managed_call_add_events(struct managed_call *call, struct slice bytes);
 
 /* Tells the node's watchdog that the call is not hung. */
 void managed_call_progresses(const struct managed_call *call);
+
+/* --- budget.c --- */
+
+static constexpr int64_t BUDGET_UNLIMITED = INT64_MAX;
+static constexpr int64_t BUDGET_OF_QUERY = 0;
+
+/* For struct lockstep_machine. */
+uint32_t managed_cpu_limit_ms(const struct lockstep_managed *definition);
+void managed_budget_open(struct managed_call *call, const struct lockstep_managed *definition);
+
+/* Implements lockstep_allow(). */
+void managed_allow(struct lockstep_state *state, uint64_t budget);
+
+/* Count CPU time anew, up to this limit, until the current command or query ends. 0 = no limit. */
+void managed_limit_cpu(const struct managed_call *call, uint32_t ms);
+
+/* Let enough of the call's changes count as progress to rewrite the whole map. */
+void managed_budget_allow_progress(struct managed_call *call);
+
+/* Tell the host how much of its budget the open call has used. */
+void managed_budget_report(const struct managed_call *call);
+
+/* The part of managed_budget_spend() for a call that has nothing left. */
+bool managed_budget_overrun(struct managed_call *call);
+
+static inline void managed_budget_set(struct managed_call *call, int64_t budget)
+{
+    call->budget = call->budget_left = budget;
+}
+
+static inline bool managed_budget_is_exceeded(const struct managed_call *call)
+{
+    return call->budget_left < 0 && call->budget != BUDGET_OF_QUERY;
+}
+
+/* Charge one access, and reject the call if that exceeds its budget (MS18). Returns false if the call has gone on for
+ * so long after that, that a lookup must fail to end its loop. */
+static inline bool managed_budget_spend(struct managed_call *call, size_t value_bytes)
+{
+    call->budget_left -= (int64_t)(1 + value_bytes / 1024);
+    return __builtin_expect(call->budget_left >= 0, true) || managed_budget_overrun(call);
+}
 
 /* --- exceptions.c --- */
 

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 managed_sources = files(
+  'budget.c',
   'call.c',
   'delivery.c',
   'exceptions.c',

@@ -83,8 +83,13 @@ static const struct lockstep_command *prefetch_batch_next(struct lockstep_batch 
      * Otherwise a bug in that function would crash again, and get the command skipped. */
     struct lockstep_payload commands[MAP_PREFETCH_KEYS_MAX] = {{command->payload, command->payload_bytes}};
     const size_t later_count = batch->inner->peek(batch->inner, commands + 1, MAP_PREFETCH_KEYS_MAX - 1);
-    if (later_count > 0) batch->announced_count = prefetch_commands(batch->managed, commands, 1 + later_count) - 1;
+    if (later_count == 0) return command;
 
+    /* The CPU limit allows no second attempt, and so would blame the current command for a loop in prefetch(). */
+    const struct managed_call *call = &batch->managed->call;
+    managed_limit_cpu(call, 0);
+    batch->announced_count = prefetch_commands(batch->managed, commands, 1 + later_count) - 1;
+    managed_limit_cpu(call, call->cpu_limit_ms);
     return command;
 }
 

@@ -52,6 +52,7 @@ foreach layer, names : {
   'replication': ['catch_up', 'disk', 'fetch', 'leases', 'limits', 'provisional_peers', 'transfer', 'wakeups'],
   'apply': [
     'backfills',
+    'cpu_limit',
     'dispute',
     'events',
     'faults',

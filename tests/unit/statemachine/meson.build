@@ -9,7 +9,12 @@ foreach name, dependencies : {
   'key_text': dep_unit,
   'keys': dep_unit,
   'mailbox': dep_unit_threads,
-  'managed': [dep_direct, dep_heap, dep_unit],
+  'managed': [
+    declare_dependency(sources: ['script_rig.c', 'test_managed_budget.c', 'test_managed_work.c']),
+    dep_direct,
+    dep_heap,
+    dep_unit,
+  ],
   'layers': [dep_sim, dep_unit, declare_dependency(link_args: '-Wl,--wrap=sstable_at')],
   'managed_feed': [dep_direct, dep_unit],
   'managed_indexes': dep_items_rig,
@@ -30,7 +35,12 @@ foreach name, dependencies : {
 }
   test(
     'statemachine_' + name,
-    executable('test_statemachine_' + name, 'test_' + name + '.c', dependencies: [dep_statemachine, dependencies]),
+    executable(
+      'test_statemachine_' + name,
+      'test_' + name + '.c',
+      dependencies: [dep_statemachine, dependencies],
+      override_options: ['unity=off'], # each file has its own fixture
+    ),
     suite: 'unit',
     env: test_env,
     timeout: 120,

@@ -72,7 +72,7 @@ static int restore_it(void *, struct lockstep_reader *) { return 0; }
 const struct lockstep_machine lockstep_machine = {
     sizeof(struct lockstep_machine), LOCKSTEP_MACHINE_ABI, nullptr, nullptr, "echo", "1",
     open_it, close_it, apply_it, hash_it,
-    write_it, restore_it, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, 0,
+    write_it, restore_it, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, 0, 0,
 };
 """
 

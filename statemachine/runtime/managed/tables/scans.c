@@ -291,7 +291,7 @@ uint64_t table_scan_count(struct lockstep_state *state, struct lockstep_scan *sc
 
     struct index index;
     if (!scan_may_be_stale(managed, scan_state_of(scan)->writes, &index))
-        return managed->call.map->count(managed->call.map, scan_keyspace(scan), &scan->position);
+        return managed_call_count(&managed->call, scan_keyspace(scan), &scan->position);
 
     uint64_t count = 0;
     for (struct lockstep_range rest = scan->position; managed_call_next(&managed->call, MANAGED_ROWS, &rest);)

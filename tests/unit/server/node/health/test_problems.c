@@ -649,6 +649,15 @@ static void queries_throw(bool on)
     calls_fault(follower, PROFILE_QUERY, on);
 }
 
+static void call_is_costly(bool on)
+{
+    struct profile_row *row = &cluster_node(cluster, other)->machine->child->channel.profile->rows[PROFILE_COMMAND];
+    row->budget_used = 60000;
+    row->budget = 100000;
+    row->costly_calls += on;
+    if (!on) sleep_through(25 * HOUR);
+}
+
 /* The query is still too short for the watchdog. A kill ends it, and the next process finds no fault. */
 static void query_holds_thread(bool on)
 {
@@ -871,6 +880,8 @@ static const struct {
     {PROBLEM_QUOTA_NEAR, state_large, LEVEL_WARN, 1, "The state uses 80 MiB, and its quota is 100 MiB.|Remove data"},
     {PROBLEM_QUOTA_REACHED, state_full, LEVEL_WARN, 1, "`lockstep state quota SIZE`.|lockstep state quota"},
     {PROBLEM_QUOTA_REACHED, state_doubled, LEVEL_WARN, 1, "timers and messages wait"},
+    {PROBLEM_BUDGET_NEAR, call_is_costly, LEVEL_WARN, 1,
+     "apply has used 60,000 of its budget of 100,000 accesses.|Split"},
     {PROBLEM_CALLS_FAULTING, commands_throw, LEVEL_WARN, 1, "has faulted in 5 calls, most recently in apply.|Read"},
     {PROBLEM_CALLS_FAULTING, queries_throw, LEVEL_WARN, 1, "roll it back.|lockstep machine calls --to "},
     {PROBLEM_CALLS_REJECTED, calls_fail, LEVEL_WARN, 1, "cheaper.|lockstep status --clients --to nF:1"},

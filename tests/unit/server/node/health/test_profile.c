@@ -147,3 +147,31 @@ TEST(garbage_from_the_machine_is_not_shown) /* X1 */
     ck_assert_uint_eq(profile->faulted.count, 1);
     ck_assert_str_eq(profile->faulted.of[0].text, "Zo\xc3\xab\n???");
 }
+
+static void use_budget(unsigned i, uint64_t used)
+{
+    struct profile_row *row = &channel_of(i)->profile->rows[COMMANDS];
+    row->budget_used = used;
+    row->budget = 100000;
+    row->costly_calls++;
+}
+
+TEST(warning_of_a_budget_outlasts_a_day_and_a_restart_but_not_an_upgrade)
+{
+    begin();
+    use_budget(follower, 60000);
+    run_until(shown(follower, PROBLEM_BUDGET_NEAR) != NULL, SECOND);
+
+    cluster_machine_kill(cluster, follower);
+    sleep_through(24 * HOUR);
+    ck_assert_ptr_nonnull(shown(follower, PROBLEM_BUDGET_NEAR));
+    sleep_through(HOUR);
+    ck_assert_ptr_null(shown(follower, PROBLEM_BUDGET_NEAR));
+
+    use_budget(follower, 100001);
+    run_until(shown(follower, PROBLEM_BUDGET_NEAR) != NULL, SECOND);
+    expect_words(shown(follower, PROBLEM_BUDGET_NEAR)->text, "has exceeded its budget");
+
+    expect_done(upgrade(CLUSTER_V2));
+    run_until(shown(follower, PROBLEM_BUDGET_NEAR) == NULL, SECOND);
+}
