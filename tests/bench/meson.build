@@ -31,6 +31,14 @@ benchmarks += shared_module(
   build_by_default: false,
 )
 benchmarks += shared_module(
+  'runaway',
+  '../system/runaway.c',
+  name_prefix: '',
+  include_directories: inc,
+  dependencies: dep_machine,
+  build_by_default: false,
+)
+benchmarks += shared_module(
   'sleeper',
   'sleeper.c',
   name_prefix: '',

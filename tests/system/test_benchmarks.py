@@ -79,6 +79,10 @@ class Benchmarks(Case):
         out = self.bench("pauses", "--states small --tries 1 --nodes 1", "--dir", self.directory)
         self.check_rows(out, "small")
 
+    def test_runaway_times_a_loop_and_a_full_budget(self):
+        out = self.bench("runaway", "--only walk,disk --rows 10 --disk-rows 1000", "--dir", self.directory)
+        self.check_rows(out, "loops over the map", "warm page cache")
+
     @needs("entities")
     def test_shards_compares_two_shards_with_one(self):
         options = "--shards 1,2 --commands 1000 --rounds 1"
