@@ -795,6 +795,7 @@ void witness_open(struct world *world)
         table.snapshot_begin = spools ? NULL : witness_snapshot_begin;
         table.snapshot_write = spools ? witness_snapshot_spool : witness_snapshot_write;
         table.snapshot_end = spools ? NULL : witness_snapshot_end;
+        table.cpu_limit_ms = version % 2 == 1 ? 500 : 0; /* below every plan's call timeout */
         table.version = strchr(contents[version], ' ') + 1;
         if (world->plan.has_service) table.service = service_of_version(version);
         if (workload_calls(world->workload) != NULL) {

@@ -323,6 +323,10 @@ class Crate(LanguageCase):
             r"(?s)> job mail hi\n(\S+)\n.*\* mail/\1  hi sent\n.*> job mail ho\n(\S+)\n.*\* mail/\2  ho failed: full\n",
         )
 
+    def test_the_plugin_and_a_call_raise_the_budget(self):
+        out = self.machine("run exercise.so", "exceed 0\nexceed 130000\n")
+        self.assertEqual(re.findall(r"its budget of (\d+)", out), ["120000", "130000"])
+
     def test_the_kit_checks_the_invariant(self):
         self.assertIn("a key is broken", self.failure("exercise.so", "put broken")["text"])
 

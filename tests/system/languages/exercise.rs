@@ -17,6 +17,7 @@ lockstep_state::machine! {
     on_failure: |state, job, why| job_ends(state, job, format!("failed: {why}").as_bytes()),
     convert: convert,
     handles: handles,
+    budget: 120_000,
     tables: |view, page| Ok(page.prefix_table(view, "sizes", "s/", |_, value| format!("{{\"size\":{}}}", value.len()))),
     invariant: |view| view.get("broken").map_or(Ok(()), |_| Err(Refusal::new(1, "a key is broken"))),
     prefetch: |add_key, command| match words(command)[..] {
@@ -38,6 +39,10 @@ fn apply(state: &State, command: &[u8]) -> Result {
     match words(command)[..] {
         ["put", key, value] => state.put(key, value),
         ["put", key] => state.put(key, ""),
+        ["exceed", budget] => {
+            state.allow(budget.parse().unwrap());
+            (0..200_000).for_each(|_| _ = state.get("absent"));
+        }
         ["delete", key] => write!(state, "{}", state.delete(key))?,
         ["move", prefix, to] => {
             for (key, value) in state.pairs().prefix(prefix) {

@@ -642,3 +642,20 @@ TEST(a_schema_with_a_mistake_is_not_loaded)
     ck_assert_int_eq(lockstep_managed_load(&version.definition, &loaded, why, sizeof why), LOCKSTEP_EINVAL);
     expect_text(why, "the name of a table");
 }
+
+static int write_item_with_five_entries(struct lockstep_state *state)
+{
+    items_write_in(state, (struct write){.id = 1, .item = {.exists = true, .tags = 7, .code = 1}});
+
+    /* The row and its entries have cost 6, so this is one more than half of the budget. */
+    for (unsigned i = 0; i < LOCKSTEP_BUDGET_DEFAULT / 2 - 5; i++) (void)lockstep_get(state, lockstep_text("a"), NULL);
+    return 0;
+}
+
+TEST(index_entries_count_towards_the_budget) /* MS18 */
+{
+    items_upgrade(ALL);
+    action = write_item_with_five_entries;
+    ck_assert_int_eq(direct_say(&machine, ""), 0);
+    ck_assert_uint_eq(machine.budget_used, LOCKSTEP_BUDGET_DEFAULT / 2 + 1);
+}

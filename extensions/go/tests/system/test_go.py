@@ -66,6 +66,9 @@ class Calls(Case):
         self.assertEqual(ended, code, out + errors)
         return out + errors
 
+    def test_the_plugin_and_a_call_raise_the_budget(self):
+        self.assertRegex(self.run_script("exceed 0\nexceed 130000\n"), r"(?s)budget of 120000.*budget of 130000")
+
     def test_the_map_is_read_written_and_scanned(self):
         self.run_script("""
             ? get initialized

@@ -56,6 +56,11 @@ func apply(tx *lockstep.Tx, command []byte) ([]byte, error) {
 		for i := range number(first) {
 			users.Put(tx, fmt.Sprintf("u%06d", i), &pb.User{Age: int32(i)})
 		}
+	case "exceed":
+		tx.Allow(uint64(number(first)))
+		for range 200_000 {
+			tx.Has("absent")
+		}
 	case "untag":
 		users.Put(tx, first, &pb.User{Tags: []string{}})
 	case "fail":

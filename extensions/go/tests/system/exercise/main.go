@@ -59,6 +59,7 @@ func init() {
 		OnAnswer:  onAnswer,
 		OnFailure: onFailure,
 		Check:     check,
+		Budget:    120_000,
 		Init: func(tx *lockstep.Tx) error {
 			tx.Put("initialized", []byte("yes"))
 			return nil
