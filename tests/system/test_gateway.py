@@ -2,13 +2,13 @@
 """Callers with tokens, behind the gateway of docs/load-balancers.md. The machine is tests/support/service_machine.c."""
 
 import base64
-import collections
 import json
 import re
 import subprocess
 import time
 import tomllib
 import uuid
+from concurrent import futures
 
 import grpc
 
@@ -176,14 +176,10 @@ class Gateway(Case):
             self.assertEqual(len({call.result().number for call in flood}), 150)
 
     def cpu_seconds_for(self, channel, metadata):
-        add, pending = method(channel, "Add"), collections.deque()
+        add = method(channel, "Add")
         before = process.cpu_seconds(self.node.popen.pid)
-        for pairs in metadata:
-            pending.append(add.future(Note(number=1), SECONDS, pairs))
-            if len(pending) == 64:
-                pending.popleft().result()
-        for call in pending:
-            call.result()
+        with futures.ThreadPoolExecutor(16) as pool:
+            list(pool.map(lambda pairs: add(Note(number=1), SECONDS, pairs), metadata))
         return process.cpu_seconds(self.node.popen.pid) - before
 
     @full_length_only
