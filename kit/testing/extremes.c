@@ -10,122 +10,21 @@
 #include <stdlib.h>
 
 #include "kit/testing/calls.h"
-#include "proto/descriptors.h"
+#include "kit/testing/filler.h"
 
-enum { EXTREME_LINE_ONE_IN = 6, EXTREME_ATTEMPTS = 4, EXTREME_DEPTH_MAX = 6 };
-enum { MAP_ENTRIES = 8, MANY_ITEMS = 100, LONG_TEXT_BYTES = 300, MAP_KEY = 1, MAP_VALUE = 2 };
+enum { EXTREME_LINE_ONE_IN = 6, FILLED_LINE_ONE_IN = 20, EXTREME_ATTEMPTS = 4, EXTREME_DEPTH_MAX = 16 };
+enum { MANY_ITEMS = 100, LONG_TEXT_BYTES = 300 };
+enum { FILLED_VALUES_MAX = 200, REPEATED_VALUES_MAX = 10 }; /* the second is for an item that is then copied */
 
 #define CHOOSE(random, values) (values)[random_below(random, sizeof(values) / sizeof(values)[0])]
 
 struct extremes {
     struct slice descriptors;
     struct random random;
+    bool fills; /* the current line gets all its absent fields, instead of one extreme value */
 };
-
-struct extreme_field {
-    uint32_t number, type;
-    bool is_repeated, is_map;
-    struct slice type_name, message; /* of a field that is a message: its full name and its descriptor */
-};
-
-/* --- descriptors --- */
-
-static struct extreme_field extremes_read_field(const struct extremes *extremes, struct slice descriptor)
-{
-    struct extreme_field field = {
-        .number = (uint32_t)descriptor_value(descriptor, DESCRIPTOR_FIELD_NUMBER),
-        .type = (uint32_t)descriptor_value(descriptor, DESCRIPTOR_FIELD_TYPE),
-        .is_repeated = descriptor_value(descriptor, DESCRIPTOR_FIELD_LABEL) == DESCRIPTOR_LABEL_REPEATED,
-        .type_name = descriptor_field(descriptor, DESCRIPTOR_FIELD_TYPE_NAME),
-    };
-    if (field.type != DESCRIPTOR_TYPE_MESSAGE) return field;
-
-    (void)slice_take(&field.type_name, ".");
-    field.message = descriptors_find_symbol(extremes->descriptors, field.type_name).element;
-
-    const struct slice options = descriptor_field(field.message, DESCRIPTOR_MESSAGE_OPTIONS);
-    field.is_map = descriptor_value(options, DESCRIPTOR_OPTIONS_MAP_ENTRY) != 0;
-    return field;
-}
-
-/* The field of a message type with this number, or a random one for 0. The result has the number 0 if there is none. */
-static struct extreme_field extremes_find_field(struct extremes *extremes, struct slice type, uint32_t number)
-{
-    struct lockstep_wire fields = lockstep_wire_of(type.data, type.size);
-    struct slice chosen = NO_BYTES;
-    uint64_t seen = 0;
-
-    for (struct slice field; descriptor_next(&fields, DESCRIPTOR_MESSAGE_FIELD, &field);) {
-        if (number != 0 && descriptor_value(field, DESCRIPTOR_FIELD_NUMBER) != number) continue;
-        if (random_chance(&extremes->random, 1, ++seen)) chosen = field; /* reservoir sampling */
-    }
-    return extremes_read_field(extremes, chosen);
-}
-
-/* --- the wire format --- */
-
-static void extremes_put_varint(struct buffer *to, uint64_t value)
-{
-    uint8_t bytes[LOCKSTEP_WIRE_VARINT_BYTES_MAX];
-    const uint8_t *end = lockstep_wire_put_varint(bytes, value);
-    kit_append(to, slice_of_bytes(bytes, (size_t)(end - bytes)));
-}
-
-static void extremes_put_tag(struct buffer *to, uint32_t number, enum lockstep_wire_type type)
-{
-    extremes_put_varint(to, (uint64_t)number << 3 | type);
-}
-
-static void extremes_put_bytes(struct buffer *to, uint32_t number, struct slice bytes)
-{
-    extremes_put_tag(to, number, LOCKSTEP_WIRE_BYTES);
-    extremes_put_varint(to, bytes.size);
-    kit_append(to, bytes);
-}
-
-/* Write a field that is not a string or a message. `bits` is the value in the field's own encoding. */
-static void extremes_put_number(struct buffer *to, const struct extreme_field *field, uint64_t bits)
-{
-    switch (field->type) {
-    case DESCRIPTOR_TYPE_DOUBLE:
-    case DESCRIPTOR_TYPE_FIXED64:
-    case DESCRIPTOR_TYPE_SFIXED64:
-        extremes_put_tag(to, field->number, LOCKSTEP_WIRE_FIXED64);
-        kit_append(to, BYTES_OF(bits));
-        break;
-    case DESCRIPTOR_TYPE_FLOAT:
-    case DESCRIPTOR_TYPE_FIXED32:
-    case DESCRIPTOR_TYPE_SFIXED32:
-        extremes_put_tag(to, field->number, LOCKSTEP_WIRE_FIXED32);
-        kit_append(to, slice_of_bytes(&bits, sizeof(uint32_t)));
-        break;
-    default: extremes_put_tag(to, field->number, LOCKSTEP_WIRE_VARINT); extremes_put_varint(to, bits);
-    }
-}
-
-/* Copy a message without the field that has this number. Returns the content of its last occurrence.
- * ret_taken  gets the encoded occurrences */
-static struct slice extremes_take_field(struct slice message, uint32_t number, struct buffer *ret_rest,
-                                        struct buffer *ret_taken)
-{
-    struct lockstep_wire wire = lockstep_wire_of(message.data, message.size);
-    struct slice last = NO_BYTES;
-    struct lockstep_wire_field field;
-
-    for (const uint8_t *start = wire.at; lockstep_wire_next(&wire, &field) == 1; start = wire.at) {
-        kit_append(field.number == number ? ret_taken : ret_rest, slice_of_bytes(start, (size_t)(wire.at - start)));
-        if (field.number == number && field.type == LOCKSTEP_WIRE_BYTES)
-            last = slice_of_bytes(field.bytes, field.count);
-    }
-    return last;
-}
 
 /* --- values --- */
-
-static bool extremes_is_text(const struct extreme_field *field)
-{
-    return field->type == DESCRIPTOR_TYPE_STRING || field->type == DESCRIPTOR_TYPE_BYTES;
-}
 
 /* A date and a duration have narrower limits than their fields. Source: timestamp.proto and duration.proto. */
 static bool extremes_choose_time(struct random *random, struct slice owner, uint32_t number, uint64_t *ret)
@@ -144,8 +43,8 @@ static bool extremes_choose_time(struct random *random, struct slice owner, uint
     return true;
 }
 
-/* Returns the bits for extremes_put_number(). The same bits are the limits of signed, unsigned and ZigZag numbers. */
-static uint64_t extremes_choose_number(struct random *random, const struct extreme_field *field)
+/* Returns the bits for message_put_number(). The same bits are the limits of signed, unsigned and ZigZag numbers. */
+static uint64_t extremes_choose_number(struct random *random, const struct message_field *field)
 {
     static const int64_t wide[] = {0, -1, INT64_MAX, INT64_MAX, INT64_MIN, -2};
     static const int32_t narrow[] = {0, -1, INT32_MAX, INT32_MAX, INT32_MIN, -2};
@@ -178,90 +77,189 @@ static void extremes_put_text(struct random *random, uint32_t number, struct sli
     kit_append(&text, length > 0 ? present : NO_BYTES);
     while (buffer_count(&text) < length) kit_append(&text, filler);
 
-    extremes_put_bytes(to, number, slice_of_buffer(&text));
+    message_put_bytes(to, number, slice_of_buffer(&text));
     buffer_close(&text);
-}
-
-/* Write an unremarkable value, which differs for each index. */
-static void extremes_put_ordinary(const struct extreme_field *field, unsigned index, struct buffer *to)
-{
-    const char text[] = {'k', (char)('a' + index)};
-    const bool is_small = field->type == DESCRIPTOR_TYPE_BOOL || field->type == DESCRIPTOR_TYPE_ENUM;
-    const bool is_real = field->type == DESCRIPTOR_TYPE_DOUBLE || field->type == DESCRIPTOR_TYPE_FLOAT;
-
-    if (extremes_is_text(field))
-        extremes_put_bytes(to, field->number, slice_of_bytes(text, sizeof text));
-    else if (field->type == DESCRIPTOR_TYPE_MESSAGE)
-        extremes_put_bytes(to, field->number, NO_BYTES);
-    else if (!is_real)
-        extremes_put_number(to, field, is_small ? index % 2 : index + 1);
-}
-
-/* Code that depends on the order of a map goes unnoticed with fewer entries. */
-static void extremes_fill_map(struct extremes *extremes, const struct extreme_field *map, struct buffer *to)
-{
-    const struct extreme_field key = extremes_find_field(extremes, map->message, MAP_KEY);
-    const struct extreme_field value = extremes_find_field(extremes, map->message, MAP_VALUE);
-
-    for (unsigned i = 0; i < (key.type == DESCRIPTOR_TYPE_BOOL ? 2 : MAP_ENTRIES); i++) {
-        struct buffer entry = {0};
-        extremes_put_ordinary(&key, i, &entry);
-        extremes_put_ordinary(&value, i, &entry);
-        extremes_put_bytes(to, map->number, slice_of_buffer(&entry));
-        buffer_close(&entry);
-    }
 }
 
 /* --- messages --- */
 
+static void extremes_change(struct extremes *extremes, const struct message_field *owner, struct slice message,
+                            unsigned depth, struct buffer *to);
+
+static struct filler extremes_filler(struct extremes *extremes, unsigned values)
+{
+    return (struct filler){.descriptors = extremes->descriptors, .random = &extremes->random, .values_left = values};
+}
+
+/* The content of the first field of an encoded message that has this number. */
+static struct slice extremes_content(const struct buffer *message, uint32_t number)
+{
+    return descriptor_field(slice_of_buffer(message), number);
+}
+
+/* Choose a random field of the owner's type, and append `message` without the other members of that field's oneof. The
+ * result has the number 0 if the type has no fields. */
+static struct message_field extremes_choose_field(struct extremes *extremes, const struct message_field *owner,
+                                                  struct slice message, struct buffer *to)
+{
+    struct buffer fields = {0};
+    struct message_field chosen = {0};
+    message_fields_list(extremes->descriptors, owner, &fields);
+    for (size_t i = 0; i < MESSAGE_FIELD_COUNT(fields); i++)
+        if (random_chance(&extremes->random, 1, i + 1)) chosen = MESSAGE_FIELDS(fields)[i]; /* reservoir sampling */
+
+    struct lockstep_wire wire = lockstep_wire_of(message.data, message.size);
+    struct lockstep_wire_field present;
+    for (const uint8_t *start = wire.at; lockstep_wire_next(&wire, &present) == 1; start = wire.at) {
+        bool is_rival = false;
+        for (size_t i = 0; i < MESSAGE_FIELD_COUNT(fields); i++) {
+            const struct message_field *field = &MESSAGE_FIELDS(fields)[i];
+            is_rival |= field->number == present.number && message_fields_are_rivals(field, &chosen);
+        }
+        if (!is_rival) kit_append(to, slice_of_bytes(start, (size_t)(wire.at - start)));
+    }
+
+    buffer_close(&fields);
+    return chosen;
+}
+
+/* Append an Any with one field of its packed message changed. */
+/* NOLINTNEXTLINE(misc-no-recursion): the depth is limited */
+static void extremes_change_any(struct extremes *extremes, struct slice any, unsigned depth, struct buffer *to)
+{
+    const struct slice url = descriptor_field(any, ANY_TYPE_URL);
+    struct slice name = url;
+    (void)slice_split(&name, '/');
+
+    const struct message_field packed = message_field_of_type(extremes->descriptors, name);
+    struct buffer value = {0};
+    extremes_change(extremes, &packed, descriptor_field(any, ANY_VALUE), depth, &value);
+
+    message_put_bytes(to, ANY_TYPE_URL, url);
+    message_put_bytes(to, ANY_VALUE, slice_of_buffer(&value));
+    buffer_close(&value);
+}
+
+/* Append an occurrence of a field that is a message, with one of its own fields changed. */
+/* NOLINTNEXTLINE(misc-no-recursion): the depth is limited */
+static void extremes_put_changed(struct extremes *extremes, const struct message_field *field, struct slice present,
+                                 unsigned depth, struct buffer *to)
+{
+    struct buffer nested = {0};
+    if (depth >= EXTREME_DEPTH_MAX)
+        kit_append(&nested, present);
+    else if (slice_is(field->type_name, ANY_TYPE_NAME))
+        extremes_change_any(extremes, present, depth + 1, &nested);
+    else
+        extremes_change(extremes, field, present, depth + 1, &nested);
+
+    message_put_bytes(to, field->number, slice_of_buffer(&nested));
+    buffer_close(&nested);
+}
+
+/* The same for a message that the request lacks. Its other fields are empty or, in case the handler validates them,
+ * filled. An Any is always filled, because it needs a type. */
+/* NOLINTNEXTLINE(misc-no-recursion): the depth is limited */
+static void extremes_put_new(struct extremes *extremes, const struct message_field *field, unsigned depth,
+                             struct buffer *to)
+{
+    struct filler filler = extremes_filler(extremes, FILLED_VALUES_MAX);
+    struct buffer filled = {0};
+    if (slice_is(field->type_name, ANY_TYPE_NAME) || random_chance(&extremes->random, 1, 2))
+        filler_put_item(&filler, field, &filled);
+
+    extremes_put_changed(extremes, field, extremes_content(&filled, field->number), depth, to);
+    buffer_close(&filled);
+}
+
+/* Append a map's present entries with eight more, or with one of them changed, or both. */
+/* NOLINTNEXTLINE(misc-no-recursion): the depth is limited */
+static void extremes_put_map(struct extremes *extremes, const struct message_field *map, struct slice present,
+                             unsigned depth, struct buffer *to)
+{
+    struct random *random = &extremes->random;
+    struct filler filler = extremes_filler(extremes, FILLED_VALUES_MAX);
+    struct buffer entries = {0};
+
+    /* The present entries are sometimes dropped, because their keys might equal the new ones. */
+    const bool adds = present.size == 0 || random_chance(random, 2, 3);
+    if (!adds || random_chance(random, 1, 2)) kit_append(&entries, present);
+    if (adds) filler_put_field(&filler, map, &entries);
+
+    const struct slice all = slice_of_buffer(&entries);
+    struct lockstep_wire wire = lockstep_wire_of(all.data, all.size);
+    uint64_t count = 0;
+    for (struct slice entry; descriptor_next(&wire, map->number, &entry);) count++;
+
+    const uint64_t changed = adds && random_chance(random, 1, 2) ? count : random_below(random, count);
+    wire = lockstep_wire_of(all.data, all.size);
+    struct slice entry;
+    for (uint64_t i = 0; descriptor_next(&wire, map->number, &entry); i++) {
+        if (i == changed)
+            extremes_put_changed(extremes, map, entry, depth, to);
+        else
+            message_put_bytes(to, map->number, entry);
+    }
+    buffer_close(&entries);
+}
+
 /* Append `message` with one field changed. `owner` is the field whose value the message is. */
 /* NOLINTNEXTLINE(misc-no-recursion): the depth is limited */
-static void extremes_change(struct extremes *extremes, const struct extreme_field *owner, struct slice message,
+static void extremes_change(struct extremes *extremes, const struct message_field *owner, struct slice message,
                             unsigned depth, struct buffer *to)
 {
     struct random *random = &extremes->random;
-    const struct extreme_field field = extremes_find_field(extremes, owner->message, 0);
-    struct buffer taken = {0}, nested = {0};
-    const struct slice present = extremes_take_field(message, field.number, to, &taken);
+    struct filler filler = extremes_filler(extremes, REPEATED_VALUES_MAX);
+    struct buffer rest = {0}, taken = {0};
+    const struct message_field field = extremes_choose_field(extremes, owner, message, &rest);
+    const struct slice present = message_take_field(slice_of_buffer(&rest), field.number, to, &taken);
     const bool is_present = buffer_count(&taken) > 0;
     uint64_t bits;
 
     if (field.number == 0 || field.type == DESCRIPTOR_TYPE_GROUP || (is_present && random_chance(random, 1, 5))) {
         /* The field is absent. */
     } else if (field.is_map) {
-        extremes_fill_map(extremes, &field, to);
+        extremes_put_map(extremes, &field, slice_of_buffer(&taken), depth, to);
     } else if (field.is_repeated && random_chance(random, 1, 2)) {
-        if (!is_present) extremes_put_ordinary(&field, 0, &taken);
+        if (!is_present) filler_put_item(&filler, &field, &taken);
         for (unsigned left = random_chance(random, 1, 2) ? 2 : MANY_ITEMS; left > 0; left--)
             kit_append(to, slice_of_buffer(&taken));
+    } else if (field.type == DESCRIPTOR_TYPE_MESSAGE && is_present) {
+        extremes_put_changed(extremes, &field, present, depth, to);
     } else if (field.type == DESCRIPTOR_TYPE_MESSAGE) {
-        if (depth < EXTREME_DEPTH_MAX) extremes_change(extremes, &field, present, depth + 1, &nested);
-        extremes_put_bytes(to, field.number, slice_of_buffer(&nested));
-    } else if (extremes_is_text(&field)) {
+        extremes_put_new(extremes, &field, depth, to);
+    } else if (message_field_is_text(&field)) {
         extremes_put_text(random, field.number, present, to);
+    } else if (field.type == DESCRIPTOR_TYPE_ENUM && random_chance(random, 1, 2)) {
+        filler_put_item(&filler, &field, to); /* a declared value */
     } else {
         if (!extremes_choose_time(random, owner->type_name, field.number, &bits))
             bits = extremes_choose_number(random, &field);
-        extremes_put_number(to, &field, bits);
+        message_put_number(to, &field, bits);
     }
 
+    buffer_close(&rest);
     buffer_close(&taken);
-    buffer_close(&nested);
 }
 
 /* --- lines --- */
 
-/* Append the JSON of the request with one field changed, and a NUL. Returns false, and appends nothing, if it has no
- * JSON. */
+/* Append the JSON of the changed request, and a NUL. Returns false, and appends nothing, if it has no JSON, or if there
+ * was nothing to fill. */
 static bool extremes_write_request(struct extremes *extremes, const struct machine_under_test *machine,
                                    const struct service_method *method, struct slice request, struct buffer *to)
 {
-    struct extreme_field whole = {.type_name = slice_of_bytes(method->request_type.at, method->request_type.count)};
-    whole.message = descriptors_find_symbol(extremes->descriptors, whole.type_name).element;
+    const struct slice type_name = slice_of_bytes(method->request_type.at, method->request_type.count);
+    const struct message_field whole = message_field_of_type(extremes->descriptors, type_name);
+    struct filler filler = extremes_filler(extremes, FILLED_VALUES_MAX);
 
     struct buffer changed = {0}, json = {0};
     kit_append(&changed, NO_BYTES); /* opens the buffer */
-    extremes_change(extremes, &whole, request, 0, &changed);
+    if (extremes->fills)
+        filler_fill_message(&filler, &whole, request, &changed);
+    else
+        extremes_change(extremes, &whole, request, 0, &changed);
+    const bool was_full = extremes->fills && buffer_count(&changed) == request.size;
 
     const struct slice converted = call_request_to_json(machine, method, slice_of_buffer(&changed));
     const bool has_json = converted.data != slice_of_buffer(&changed).data;
@@ -271,7 +269,7 @@ static bool extremes_write_request(struct extremes *extremes, const struct machi
     /* The library writes some values that it cannot read. */
     char why[WHY_BYTES];
     const bool is_valid =
-        has_json && call_request_from_json(machine, method, slice_of_buffer(&json).data, &changed, why);
+        has_json && !was_full && call_request_from_json(machine, method, slice_of_buffer(&json).data, &changed, why);
     if (is_valid) kit_append(to, slice_of_buffer(&json));
 
     buffer_close(&changed);
@@ -279,20 +277,21 @@ static bool extremes_write_request(struct extremes *extremes, const struct machi
     return is_valid;
 }
 
-/* Change the line if it is `[@CLIENT] METHOD {JSON}`. */
+/* Change the line if it is `[@CLIENT] [?] METHOD [JSON]`. */
 static void extremes_change_line(struct extremes *extremes, const struct machine_under_test *machine,
                                  struct script_line *line)
 {
     char why[WHY_BYTES];
     const char *json = line->text;
     if (json[0] == '@') json += strcspn(json, " ");
-    json += strspn(json, " ");
+    json += strspn(json, " ?");
 
     const struct service_method *method = call_line_take_method(machine, &json, why);
-    if (method == NULL || json[0] != '{') return;
+    if (method == NULL || json[0] == '%') return;
 
     struct buffer request = {0}, text = {0};
     kit_append(&text, slice_between(line->text, json));
+    if (json[0] == 0) kit_append(&text, slice_of(" "));
 
     bool is_changed = false;
     const bool is_valid = call_request_from_json(machine, method, json, &request, why);
@@ -320,6 +319,10 @@ void script_add_extremes(struct buffer *script, const struct machine_under_test 
 
         /* The probes draw from the seed itself, and their choices must not go together with these. */
         random_seed(&extremes.random, ~line->seed);
-        if (random_chance(&extremes.random, 1, EXTREME_LINE_ONE_IN)) extremes_change_line(&extremes, machine, line);
+        const bool is_extreme = random_chance(&extremes.random, 1, EXTREME_LINE_ONE_IN);
+
+        /* A single change seldom reaches a field deep in a large request. */
+        extremes.fills = !is_extreme && random_chance(&extremes.random, 1, FILLED_LINE_ONE_IN);
+        if (is_extreme || extremes.fills) extremes_change_line(&extremes, machine, line);
     }
 }

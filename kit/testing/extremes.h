@@ -6,7 +6,8 @@
 #include "kit/testing/script.h"
 
 /* In some of the script's calls to a service, make one field of the request absent, zero, negative, maximal, very
- * long or repeated, or fill a map. The choice depends only on each line's seed. */
+ * long or repeated, or fill a map. In some others, fill all absent fields. The choice depends only on each line's
+ * seed. */
 void script_add_extremes(struct buffer *script, const struct machine_under_test *machine);
 
 #endif

@@ -168,6 +168,14 @@ class Extremes(LanguageCase):
                 self.assertIn(text, failure["text"])
         self.assertIsNone(self.search("Date", 0, "--rounds 4 --skip extremes"))
 
+    def test_every_kind_of_field_is_reached_and_stays_valid(self):
+        for place in "struct", "value", "any", "map", "doubles", "enum", "oneof", "several":
+            with self.subTest(place):
+                line = f'Reach {{"place":"{place}","user":"ada"}}'
+                failure = json.loads(self.machine("test tasks.so - --seed 1 -o json", line, 1))["failure"]
+                self.assertIn("reached", failure["text"])
+        self.machine("test tasks.so - --seed 1 --rounds 3", "Reach {}")
+
     def test_a_map_is_filled_and_only_pack_orders_it(self):
         self.assertEqual(self.diagnostics("tasks.so").get("any"), "warning")
         self.assertEqual(self.search("PackFrom", 1)["probe"], "processes")

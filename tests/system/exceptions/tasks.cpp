@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // A service for test_exceptions.py whose mistakes only an extreme value reaches.
+#include <algorithm>
 #include <cstdint>
 #include <stdexcept>
 #include <string>
@@ -9,6 +10,7 @@
 #include "tasks.pb.h"
 
 using lockstep::State;
+using tasks::v1::Annotated;
 using tasks::v1::Request;
 
 static int expect(bool holds, const char *why)
@@ -48,6 +50,30 @@ static int Repeated(State, const Request &request)
     return expect(request.task().tags_size() < 2, "twice");
 }
 
+static bool is_reached(const std::string &place, const Annotated &request)
+{
+    const auto &context = request.context().fields();
+    const auto is_object = [](const auto &entry) { return entry.second.struct_value().fields_size() > 1; };
+    const auto is_negative = [](const auto &entry) { return entry.second.shares() < 0; };
+    tasks::v1::Task packed;
+
+    if (place == "struct") return std::any_of(context.begin(), context.end(), is_object);
+    if (place == "value") return request.value().list_value().values_size() > 1;
+    if (place == "any") return request.detail().UnpackTo(&packed) && packed.headers_size() > 1;
+    if (place == "map") return std::any_of(request.tasks().begin(), request.tasks().end(), is_negative);
+    if (place == "doubles") return request.weights_size() > 1 && request.weights(0) != 0;
+    if (place == "enum") return request.priority() == Annotated::PRIORITY_HIGH;
+    if (place == "oneof") return request.has_task();
+    if (place == "several") return request.has_detail() && request.has_value() && request.parent().has_context();
+    return false;
+}
+
+static int Reach(State state, const Annotated &request)
+{
+    expect(!is_reached(request.place(), request), "reached");
+    return state.reply(request);
+}
+
 static int PackFrom(State state, const Request &request)
 {
     google::protobuf::Any any;
@@ -72,6 +98,7 @@ constexpr lockstep_method methods[] = {
     lockstep::command<Negative>("/tasks.v1.Tasks/Negative"), lockstep::command<Absent>("/tasks.v1.Tasks/Absent"),
     lockstep::command<Long>("/tasks.v1.Tasks/Long"),         lockstep::command<Repeated>("/tasks.v1.Tasks/Repeated"),
     lockstep::command<PackFrom>("/tasks.v1.Tasks/PackFrom"), lockstep::command<Pack>("/tasks.v1.Tasks/Pack"),
+    lockstep::command<Reach>("/tasks.v1.Tasks/Reach"),
 };
 
 static const lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
