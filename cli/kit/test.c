@@ -404,7 +404,7 @@ static void test_print_failure(const struct machine_test *test)
     if (f->violation.expected[0] != 0)
         printf("    expected  %s\n    found     %s\n", f->violation.expected, f->violation.found);
 
-    puts(probe->advice);
+    puts(probe_advice(probe, &test->machine));
     if (upgrade->cause != NULL) printf("Likely cause: %s.\n", upgrade->cause);
     printf("'lockstep machine run' %s. To repeat this test, add --seed %" PRIu64 "\n", test_reproduction_hint(f),
            test->seed);
@@ -474,13 +474,15 @@ static void test_print_success(const struct machine_test *test)
     test_print_unreached(test, NULL);
 }
 
-static Output__TestFailure *test_output_failure(const struct failure *f, const struct frames *frames)
+static Output__TestFailure *test_output_failure(const struct machine_test *test)
 {
+    const struct failure *f = &test->failure;
+    const struct frames *frames = &test->frames;
     const struct probe *probe = probe_to_report(f->probe, &f->violation);
     Output__TestFailure *ret =
         OUTPUT(TestFailure, .probe = probe->name, .condition = probe->condition, .line = f->violation.line_count,
                .text = f->violation.text, .expected = f->violation.expected, .found = f->violation.found,
-               .advice = probe->advice, .upgrade_after_line = f->violation.upgrade.line_count,
+               .advice = probe_advice(probe, &test->machine), .upgrade_after_line = f->violation.upgrade.line_count,
                .cause = f->violation.upgrade.cause);
     for (size_t i = 0; i < SCRIPT_COUNT(f->lines); i++) OUTPUT_ADD(ret, lines, SCRIPT_LINES(f->lines)[i].text);
     for (const struct frame *frame = frames->of; frame < frames->of + frames->count; frame++)
@@ -527,7 +529,7 @@ static void test_print_json(const struct machine_test *test, const Output__Check
 
     test_print_suspects(test, output);
     test_print_unreached(test, output);
-    if (test->failure.probe != NULL) output->failure = test_output_failure(&test->failure, &test->frames);
+    if (test->failure.probe != NULL) output->failure = test_output_failure(test);
     output_print(output);
 }
 

@@ -364,3 +364,11 @@ bool lint_is_sandboxed(const struct machine_under_test *machine)
 {
     return lint_file(&machine->file, &machine->info.linkage, NULL).is_sandboxed;
 }
+
+bool lint_has_runtime(const struct machine_under_test *machine, const char *name)
+{
+    const struct lint lint = lint_file(&machine->file, &machine->info.linkage, NULL);
+    for (size_t i = 0; i < RUNTIMES; i++)
+        if (strcmp(runtimes[i].name, name) == 0) return lint.has_runtime[i];
+    return false;
+}

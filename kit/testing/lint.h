@@ -27,6 +27,9 @@ void lint_machine(const struct machine_under_test *machine, const char *allowed,
 /* The same for a plugin that is about to be deployed. The result has no notes. */
 void lint_plugin(const struct plugin_file *plugin, struct lint_result *ret);
 
+/* Whether the plugin contains this language's runtime, such as "go". */
+bool lint_has_runtime(const struct machine_under_test *machine, const char *name);
+
 /* Whether the plugin's code runs in the WebAssembly sandbox. */
 bool lint_is_sandboxed(const struct machine_under_test *machine);
 

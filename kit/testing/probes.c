@@ -16,6 +16,7 @@
 #include "base/crc32c.h"
 #include "base/text.h"
 #include "kit/testing/calls.h"
+#include "kit/testing/lint.h"
 
 enum { QUERY_KEPT_ONE_IN = 4, BATCH_ENDS_ONE_IN = 32 };
 enum { STALL_REJECTIONS = 16 }; /* in a row; rare even if two of three commands are rejected */
@@ -894,6 +895,14 @@ static bool probe_convert_twice(struct rerun *r)
     return rerun_check(r, at, has_converted) && rerun_expect_state(r, at, &first);
 }
 
+static const char go_nondeterminism[] =
+    "The state machine is not deterministic. It probably depends on the order of a map, also inside a Struct or a\n"
+    "dependency, or uses an address, a clock or random numbers. Sort the keys with slices.Sorted(maps.Keys(m)),\n"
+    "encode messages with lockstep.Marshal(), format no pointers, and take the time from tx.Now().";
+static const char go_package_variable[] =
+    "A part of the state is outside the map, probably in a package variable such as a cache. Such a variable is lost\n"
+    "at a restart, and keeps the changes of a call that is rolled back. Keep all state in keys or tables.";
+
 const struct probe probes[] = {
     {"crashes", "one command after the other",
      "In a cluster, such a call blocks all clients while the state machine restarts. Reject invalid input instead.", 0,
@@ -933,7 +942,7 @@ const struct probe probes[] = {
      "The state machine is not deterministic. It probably uses an address, the order of a hash map, a clock,\n"
      "random numbers, or bytes that it has not written, such as a struct's padding.\n"
      "Take the time from time_ns, seed random numbers with the position, and clear structs with memset().",
-     0, .passes = probe_repeat, .setup.has_wrong_clock = true},
+     0, .passes = probe_repeat, .setup.has_wrong_clock = true, .go_advice = go_nondeterminism},
     {"processes", "with other bytes in unused memory",
      "The state machine probably reads memory that it has not written: an uninitialised variable, padding, a freed "
      "block,\n"
@@ -943,7 +952,7 @@ const struct probe probes[] = {
      "The state machine probably uses bytes that it has not written: a struct's padding, the rest of an array, or a\n"
      "variable without a value. Clear them with memset(). Commands and values are not NUL-terminated, so read texts\n"
      "with lockstep_string(). The state machine may also call rand().",
-     NEEDS_MANAGED, .passes = probe_poison},
+     NEEDS_MANAGED, .passes = probe_poison, .go_advice = go_nondeterminism},
     {"invariant", "the invariant holds after every command and tick",
      "The commands lead to a state that the invariant forbids, or the invariant itself has a mistake. The invariant\n"
      "must only read.",
@@ -955,7 +964,7 @@ const struct probe probes[] = {
      "A node interrupts a long query: lockstep_next() then ends a loop early, and lockstep_should_return() is true.\n"
      "Such a query must not crash, and must not keep a partial result, for example in a static variable. Check\n"
      "lockstep_should_return() after the loop, and return if it is true.",
-     NEEDS_PLAIN | NEEDS_MANAGED | NEEDS_QUERY, .passes = probe_interrupts},
+     NEEDS_PLAIN | NEEDS_MANAGED | NEEDS_QUERY, .passes = probe_interrupts, .go_advice = go_nondeterminism},
     {"batches", "with many commands in a batch",
      "The state machine depends on where a batch ends, which differs between replicas. Look for a variable of apply() "
      "that\n"
@@ -975,7 +984,8 @@ const struct probe probes[] = {
     {"snapshots", "restored in a new process",
      "A part of the state is outside the map: probably in a static variable.\n"
      "Only the map survives a restart, so keep all state in the map.",
-     NEEDS_MANAGED, .passes = probe_snapshots, .snapshots = 3, .changes_process = true},
+     NEEDS_MANAGED, .passes = probe_snapshots, .snapshots = 3, .changes_process = true,
+     .go_advice = go_package_variable},
     {"snapshots", "with commands while a snapshot is written",
      "snapshot_begin() does not freeze the state. Commands continue until snapshot_end(), and must not show in the "
      "snapshot.\n"
@@ -990,7 +1000,7 @@ const struct probe probes[] = {
      "The state machine remembers a call that was rolled back, probably in a cache or a static variable. The quota\n"
      "can roll back a call after its handler has returned 0. Keep all state in the map, or check the cache against\n"
      "the map at the start of each call.",
-     NEEDS_MANAGED, .passes = probe_quota},
+     NEEDS_MANAGED, .passes = probe_quota, .go_advice = go_package_variable},
     {"order", "with messages in another order",
      "The result depends on an order that is not promised: only messages between the same two entities keep their "
      "order.\n"
@@ -1012,7 +1022,7 @@ const struct probe probes[] = {
     {"upgrade", "converted in two processes",
      "Every replica runs convert(), and must get the same map. Change the map only with lockstep_put() and\n"
      "lockstep_delete(), use no clock or random numbers, and clear structs with memset().",
-     NEEDS_OLD | NEEDS_MANAGED, .passes = probe_convert_twice},
+     NEEDS_OLD | NEEDS_MANAGED, .passes = probe_convert_twice, .go_advice = go_nondeterminism},
     {"answers", "stored rows keep their meaning",
      "In a cluster, this upgrade needs a confirmation. Undo the change, add a field with a new name and number "
      "instead,\n"
@@ -1044,6 +1054,11 @@ const struct probe *probe_to_report(const struct probe *finder, const struct vio
             "Read a value from the map again in each call. A plain state machine must copy what it keeps.",
     };
     return violation->is_late_use ? &late_use : finder;
+}
+
+const char *probe_advice(const struct probe *probe, const struct machine_under_test *machine)
+{
+    return probe->go_advice != NULL && lint_has_runtime(machine, "go") ? probe->go_advice : probe->advice;
 }
 
 bool probe_fits(const struct probe *probe, const struct machine_under_test *recorded)

@@ -74,6 +74,8 @@ struct probe {
      * restore. */
     unsigned snapshots, frozen_interactions;
     bool changes_process;
+
+    const char *go_advice; /* NULL = `advice` also fits Go */
 };
 
 /* A probe's advice holds only if the probes before it have passed. */
@@ -82,6 +84,9 @@ extern const struct probe probes[];
 /* The probe under whose name and advice a violation is reported. Any probe can run into a late use of bytes, which
  * ends its child process. */
 const struct probe *probe_to_report(const struct probe *finder, const struct violation *violation);
+
+/* The probe's advice, for the language of the state machine. */
+const char *probe_advice(const struct probe *probe, const struct machine_under_test *machine);
 
 /* Whether the state machine of the recording has the functions that the probe needs. */
 bool probe_fits(const struct probe *probe, const struct machine_under_test *recorded);
