@@ -323,6 +323,16 @@ static void child_main_on_exception(uint32_t ret_offsets[BACKTRACE_CALLS_MAX])
     crash_read_stack(ret_offsets);
 }
 
+static uint64_t child_main_memory_left(void *context)
+{
+    (void)context;
+    struct rlimit limit;
+    if (getrlimit(RLIMIT_DATA, &limit) != 0 || limit.rlim_cur == RLIM_INFINITY) return UINT64_MAX;
+
+    const uint64_t used_bytes = process_memory_read(getpid()).data_bytes;
+    return limit.rlim_cur > used_bytes ? limit.rlim_cur - used_bytes : 0;
+}
+
 _Noreturn static void child_main_fail(enum fault_cause cause, int error, const char *why)
 {
     channel_fail(self.board, cause, error, why);
@@ -498,6 +508,8 @@ static void child_main_do_work(void)
                                        .disk_read_bytes = disk_reads_bytes,
                                        .exit = child_main_on_exit,
                                        .read_stack = child_main_on_exception,
+                                       .record_crash = crash_record_explanation,
+                                       .memory_left = child_main_memory_left,
                                        .drops_nested_fields = self.drops_nested_fields,
                                        .readers = &child_reader_ops,
                                        .snapshot_forks = self.page->setup.forks_snapshots ? &self.forks.ops : NULL};

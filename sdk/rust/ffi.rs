@@ -154,6 +154,9 @@ pub struct lockstep_host {
     pub is_substitute: *const c_void,
     pub limit_cpu: *const c_void,
     pub report_budget: *const c_void,
+    pub abandoned: *const c_void,
+    pub memory_left: *const c_void,
+    pub record_crash: *const c_void,
 }
 
 #[repr(C)]

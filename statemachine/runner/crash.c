@@ -21,6 +21,7 @@ static struct {
     const struct plugin *plugin;
     struct runner *runner;
     char *path;
+    bool has_backtrace; /* the plugin has given it, and knows better than the unwinder */
     struct sigaction inherited[NSIG];
 } watched;
 static _Thread_local bool is_writer;
@@ -30,29 +31,51 @@ struct stack_walk {
     unsigned frames_left;
 };
 
-/* Each offset goes to the board immediately, because a corrupt stack can crash the unwinder. */
-static _Unwind_Reason_Code crash_record_frame(struct _Unwind_Context *frame, void *context)
+/* Add a frame to a backtrace. Returns false if that is full. */
+static bool crash_add_frame(_Atomic uint32_t *offsets, uintptr_t address)
 {
-    struct stack_walk *walk = context;
-    _Atomic uint32_t *offsets = walk->offsets;
-    int is_interrupted;
-    uintptr_t address = _Unwind_GetIPInfo(frame, &is_interrupted);
-
-    /* A return address lies after its call, and may belong to the next line. */
-    uint32_t offset = (uint32_t)plugin_offset_of(watched.plugin, is_interrupted ? address : address - 1);
+    const uint32_t offset = (uint32_t)plugin_offset_of(watched.plugin, address);
 
     /* Find this offset or the first free slot. A repeated offset is only flagged, so that a stack overflow does not
      * fill the table. */
     size_t i = 0;
     while (i < BACKTRACE_CALLS_MAX && offsets[i] != 0 && offsets[i] % BACKTRACE_RECURSIVE != offset) i++;
-    if (i == BACKTRACE_CALLS_MAX || --walk->frames_left == 0) return _URC_END_OF_STACK;
+    if (i == BACKTRACE_CALLS_MAX) return false;
 
     offsets[i] = offsets[i] == 0 ? offset : offset | BACKTRACE_RECURSIVE;
-    return _URC_NO_REASON;
+    return true;
+}
+
+/* Each offset goes to the board immediately, because a corrupt stack can crash the unwinder. */
+static _Unwind_Reason_Code crash_record_frame(struct _Unwind_Context *frame, void *context)
+{
+    struct stack_walk *walk = context;
+    int is_interrupted;
+    uintptr_t address = _Unwind_GetIPInfo(frame, &is_interrupted);
+    if (--walk->frames_left == 0) return _URC_END_OF_STACK;
+
+    /* A return address lies after its call, and may belong to the next line. */
+    return crash_add_frame(walk->offsets, is_interrupted ? address : address - 1) ? _URC_NO_REASON : _URC_END_OF_STACK;
+}
+
+void crash_record_explanation(const char *cause, const uintptr_t *addresses, size_t address_count)
+{
+    struct channel_board *board = watched.board;
+    if ((board->flags & RUNNER_FAILED) != 0) return;
+
+    const size_t cause_bytes = strnlen(cause, sizeof board->why - 1);
+    memcpy(board->why, cause, cause_bytes);
+    board->why[cause_bytes] = 0;
+
+    for (size_t i = 0; i < BACKTRACE_CALLS_MAX; i++) board->backtrace[i] = 0;
+    for (size_t i = 0; i < address_count; i++) (void)crash_add_frame(board->backtrace, addresses[i] - 1);
+    watched.has_backtrace = address_count > 0;
 }
 
 static void crash_record_backtrace(void)
 {
+    if (watched.has_backtrace) return;
+
     for (size_t i = 0; i < BACKTRACE_CALLS_MAX; i++) watched.board->backtrace[i] = 0;
     (void)_Unwind_Backtrace(crash_record_frame, &(struct stack_walk){watched.board->backtrace, UNWOUND_FRAMES_MAX});
 }

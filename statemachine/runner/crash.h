@@ -21,6 +21,9 @@ void crash_watch(struct channel_board *board, const struct plugin *plugin, char 
 /* `read_stack` of struct runner_env, after crash_watch(). */
 void crash_read_stack(uint32_t ret_offsets[BACKTRACE_CALLS_MAX]);
 
+/* `record_crash` of struct runner_env, after crash_watch(). */
+void crash_record_explanation(const char *cause, const uintptr_t *addresses, size_t address_count);
+
 /* Let this runner decide whether a SIGBUS is an error of the disk; NULL = none does. */
 void crash_watch_runner(struct runner *runner);
 

@@ -66,6 +66,26 @@ static uint64_t machine_query_nonce(void *context)
     return runner->env.random(runner->env.context);
 }
 
+static const volatile uint8_t *machine_abandoned(void *context)
+{
+    struct runner *runner = context;
+    if (runner_in_query != runner) return NULL;
+
+    return (const volatile uint8_t *)&runner->board->abandoned[runner->readers.tag];
+}
+
+static uint64_t machine_memory_left(void *context)
+{
+    const struct runner *runner = context;
+    return runner->env.memory_left != NULL ? runner->env.memory_left(runner->env.context) : UINT64_MAX;
+}
+
+static void machine_record_crash(void *context, const char *cause, const uintptr_t *addresses, size_t address_count)
+{
+    const struct runner *runner = context;
+    if (runner->env.record_crash != NULL) runner->env.record_crash(cause, addresses, address_count);
+}
+
 static int machine_shows_faults(void *context)
 {
     return ((struct runner *)context)->setup.shows_faults;
@@ -996,6 +1016,9 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
                                               .should_return = runner_readers_should_return,
                                               .bootstrap_ns = machine_bootstrap_ns,
                                               .query_nonce = machine_query_nonce,
+                                              .abandoned = machine_abandoned,
+                                              .memory_left = machine_memory_left,
+                                              .record_crash = machine_record_crash,
                                               .shows_faults = machine_shows_faults,
                                               .key_retention_ns = machine_key_retention_ns,
                                               .is_substitute = machine_is_substitute,

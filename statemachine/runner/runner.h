@@ -83,6 +83,10 @@ struct runner_env {
     /* Write the calling thread's stack as the offsets of a struct backtrace. May be NULL. */
     void (*read_stack)(uint32_t ret_offsets[BACKTRACE_CALLS_MAX]);
 
+    /* As in struct lockstep_host. Each may be NULL. */
+    void (*record_crash)(const char *cause, const uintptr_t *addresses, size_t address_count);
+    uint64_t (*memory_left)(void *context);
+
     /* Whether there is enough free memory to triple the state (X11). State machine thread only. May be NULL. */
     bool (*has_memory)(void *context);
 

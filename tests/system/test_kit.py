@@ -312,6 +312,14 @@ class Mistakes(KitCase):
         ]
         self.finds_each("machine.so -", rows)
 
+    def test_a_runtime_can_give_the_cause_and_the_stack_of_a_crash(self):
+        body = """uintptr_t address = (uintptr_t)elsewhere + 1;
+            state->host->record_crash(state->host->context, "out of luck", &address, 1);
+            __builtin_trap();"""
+        self.build_tiny("explained", body, more="static void elsewhere(void) {}")
+        shown = self.machine("run explained.so", 1, "anything\n")
+        self.assertRegex(shown, r"ended with signal .*: out of luck\n +elsewhere at ")
+
     @full_length_only
     def test_a_hang_is_found_and_named(self):
         self.build("machine")

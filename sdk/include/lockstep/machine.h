@@ -277,6 +277,21 @@ struct lockstep_host {
 
     /* Since 0.7. For a runtime: the current call has used more than half of its budget, which `status` then reports. */
     void (*report_budget)(void *context, uint64_t used, uint64_t budget);
+
+    /* Since 0.7. For a language runtime whose queries cannot use should_return(). In query() and serve(), returns the
+     * address of a byte that another process sets once nobody waits for the answer. The address is valid until the
+     * call returns. In all other calls and on other threads, returns NULL. */
+    const volatile uint8_t *(*abandoned)(void *context);
+
+    /* Since 0.7. For a garbage collector: how many more bytes this process may allocate, or UINT64_MAX if it has no
+     * limit. Takes several microseconds. The result differs between replicas, so no reply or state may depend on it. */
+    uint64_t (*memory_left)(void *context);
+
+    /* Since 0.7. For a language runtime whose stacks lockstep cannot unwind: explain the signal that is about to end
+     * the process. Async-signal-safe; any thread.
+     * cause      one line for the operator
+     * addresses  the return addresses on the stack, innermost first; without any, lockstep unwinds the stack itself */
+    void (*record_crash)(void *context, const char *cause, const uintptr_t *addresses, size_t address_count);
 };
 
 /* 128 bits that stand for the whole state. Equal states must have equal hashes on every host; different states

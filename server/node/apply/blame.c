@@ -35,6 +35,7 @@ static void child_end(struct apply *apply, struct child *child, struct machine_f
     child->fault = fault;
 
     bool is_quote = fault.cause == CAUSE_FATAL || fault.cause == CAUSE_POISON || fault.cause == CAUSE_RETURNED;
+    is_quote |= details[0] != 0 && (fault.cause == CAUSE_SIGNAL || fault.cause == CAUSE_EXIT);
     snprintf(child->why, sizeof child->why, "%s", fault_text(child_shown_fault(child)).text);
     if (fault.cause == CAUSE_STATE && fault.detail == LOCKSTEP_ENOTFOUND && details[0] != 0)
         snprintf(child->why, sizeof child->why, "%s", details); /* there was no snapshot to restore */
@@ -315,13 +316,11 @@ void child_detect_fault(struct apply *apply, struct child_private *c, bool had_s
         /* The claim clears the command, but only the node's own check condemns the file (DK30). */
         storage_tables_suspect(apply->storage, channel->board->corrupt_table);
         node_child_lose_tables(apply, child);
-    } else if (child->status.failed) {
+    } else if (child->status.failed || child->process->ended != CAUSE_NONE) {
+        const struct machine_fault end = {call, (uint16_t)child->process->ended, child->process->detail};
         char why[CHANNEL_TEXT_BYTES_MAX];
         text_printable(why, sizeof why, channel->board->why, strnlen(channel->board->why, sizeof why));
-        child_blame(apply, child, channel->board->fault, why);
-    } else if (child->process->ended != CAUSE_NONE) {
-        child_blame(apply, child, (struct machine_fault){call, (uint16_t)child->process->ended, child->process->detail},
-                    "");
+        child_blame(apply, child, child->status.failed ? channel->board->fault : end, why);
     } else if (channel->answers.broken || channel->events.broken || channel->state.broken || channel->lines.broken ||
                !child_orders_are_intact(c)) {
         child_blame(apply, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");

@@ -117,6 +117,11 @@ static int counter_query(void *machine, const uint8_t *query, size_t query_bytes
         pthread_t thread;
         lk_assert(pthread_create(&thread, NULL, poll_from_thread, NULL) == 0);
         lk_assert(pthread_join(thread, NULL) == 0);
+    } else if (strcmp(word, "abandoned") == 0) {
+        const volatile uint8_t *abandoned = host->abandoned(host->context);
+        lk_assert(*abandoned == 0);
+        rig.channel.board->abandoned[7] = true;
+        command_count = *abandoned;
     } else if (strcmp(word, "costly") == 0) {
         test_clock_ns += RUN_NS;
     } else if (strcmp(word, "median") == 0) {
@@ -347,6 +352,13 @@ TEST(an_abandoned_query_ends_its_reader_or_gets_none_and_has_no_partial_answer)
     }
     ck_assert_uint_eq(shared->started, RUNNER_CALLER_READERS_MAX);
     ck_assert_str_eq(rig_line(&rig), "");
+}
+
+TEST(a_query_that_does_not_poll_can_see_that_it_is_abandoned)
+{
+    ask(7, "abandoned");
+    ck_assert_uint_eq(command_count, 1);
+    ck_assert(host->abandoned(host->context) == NULL);
 }
 
 static void abandon_all(unsigned count)
