@@ -36,6 +36,7 @@ func (p *program) findings() []finding {
 	for _, declaration := range p.reachable() {
 		for node := range ast.Preorder(declaration) {
 			p.markHarmlessParts(node, harmless)
+			p.markDeterministicMarshalling(node, harmless)
 			text := p.describeProblem(node)
 			position := p.positions.Position(node.Pos())
 
@@ -93,6 +94,10 @@ func (p *program) describeProblem(node ast.Node) string {
 	case *ast.RangeStmt:
 		if isMap(p.info.TypeOf(node.X)) {
 			return "the loop " + mapOrderProblem
+		}
+	case *ast.CallExpr:
+		if p.printsAddress(node) {
+			return hostedPath.ReplaceAllString(p.calleeName(node), "") + " " + addressProblem
 		}
 	case *ast.Ident:
 		name := p.qualifiedName(node)

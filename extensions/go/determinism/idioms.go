@@ -13,6 +13,8 @@ import (
 // These sort by the elements' own order. A comparison function could leave ties in the order of the map.
 var sortFunction = regexp.MustCompile(`^(slices\.Sort|sort\.(Strings|Ints))$`)
 
+var fatalFunction = matchWhole(fatalFunctions)
+
 // markHarmlessParts recognizes common code that is deterministic although a rule matches a part of it.
 func (p *program) markHarmlessParts(node ast.Node, harmless map[ast.Node]bool) {
 	switch node := node.(type) {
@@ -22,6 +24,14 @@ func (p *program) markHarmlessParts(node ast.Node, harmless map[ast.Node]bool) {
 			harmless[callee(node.Args[0])] = true
 		case "math.Pow":
 			harmless[callee(node)] = len(node.Args) == 2 && p.isWholeNumber(node.Args[1]) // it only multiplies
+		case "panic":
+			if text, ok := node.Args[0].(*ast.CallExpr); ok {
+				harmless[text] = true // an address in it is removed before replicas could compare it
+			}
+		}
+	case *ast.FuncDecl:
+		if node.Recv == nil && node.Name.Name == "init" {
+			p.markFatalCalls(node, harmless)
 		}
 	case *ast.RangeStmt:
 		harmless[node] = harmless[node] || p.ignoresOrder(node)
@@ -30,6 +40,19 @@ func (p *program) markHarmlessParts(node ast.Node, harmless map[ast.Node]bool) {
 	case *ast.CaseClause:
 		p.markSortedLoops(node.Body, harmless)
 	}
+}
+
+// markFatalCalls accepts log.Fatal while the plugin loads, which fails before any cluster runs it. A function literal
+// may be a handler, and run later.
+func (p *program) markFatalCalls(init *ast.FuncDecl, harmless map[ast.Node]bool) {
+	ast.Inspect(init, func(node ast.Node) bool {
+		if call, ok := node.(*ast.CallExpr); ok && fatalFunction.MatchString(p.calleeName(call)) {
+			harmless[callee(call)] = true
+		}
+
+		_, isLiteral := node.(*ast.FuncLit)
+		return !isLiteral
+	})
 }
 
 // callee returns the name of the function that the expression calls, or nil.

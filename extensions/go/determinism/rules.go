@@ -12,13 +12,18 @@ type rule struct {
 }
 
 func newRule(names, problem string) rule {
-	return rule{regexp.MustCompile("^(" + names + ")$"), problem}
+	return rule{matchWhole(names), problem}
+}
+
+func matchWhole(names string) *regexp.Regexp {
+	return regexp.MustCompile("^(" + names + ")$")
 }
 
 const (
 	protobuf         = `(google.golang.org|github.com/golang)/protobuf/`
 	mapOrderProblem  = "visits a map in random order; use slices.Sorted(maps.Keys(m))"
 	schedulerProblem = "depends on the scheduler; do the work in the handler, or add a job"
+	fatalFunctions   = `log\.(Logger\.)?Fatal\w*`
 )
 
 // The first rule that matches applies. An empty problem makes an exception from the later rules.
@@ -36,6 +41,12 @@ var rules = []rule{
 		`github.com/google/uuid\.New(String|Random|UUID|V[67])?`,
 		"differs on each replica; use a counter, or let the client send the value"),
 
+	// Most of these ignore the caller's source of randomness, or deliberately read a varying amount from it.
+	newRule(`(golang.org/x/)?crypto/.*\.(Generate(\w*Key\w*|Parameters|FromPassword)|Encapsulate)|`+
+		`crypto/(ecdsa\.Sign(ASN1)?|rsa\.(Encrypt\w+|SignPSS)|cipher\.NewGCMWithRandomNonce|hpke\.(Seal|NewSender))`,
+		"draws random numbers, which differ on each replica; let the client or a job's worker do that"),
+
+	newRule(fatalFunctions+`|os\.Exit`, "ends the process on every replica; return an error"),
 	newRule(`os\.(Err\w+|Is\w+|Expand|Stdout|Stderr|File\.Write\w*|\w+Error\.\w+)|syscall\.Errno\.\w+`, ""),
 	newRule(`(os|os/exec|os/signal|os/user|syscall|golang.org/x/sys/unix)\..*|`+
 		`io/ioutil\.(ReadFile|WriteFile|ReadDir|Temp\w+)|path/filepath\.(Abs|EvalSymlinks|Glob|Walk\w*)|`+
@@ -49,9 +60,16 @@ var rules = []rule{
 	newRule(`sync\.WaitGroup\.Go|golang.org/x/sync/errgroup\.Group\.\w*Go`, schedulerProblem),
 	newRule(`(golang.org/x/exp/)?maps\.(All|Keys|Values)|reflect\.Value\.Map(Keys|Range)|sync\.Map\.Range`,
 		mapOrderProblem),
+	newRule(protobuf+`(reflect/protoreflect\.Map\.Range|types/dynamicpb\.Message\.Range|proto\.RangeExtensions|`+
+		`reflect/protorange\.Range|reflect/protoregistry\.(Files|Types)\.Range\w+)`,
+		"visits a map in random order; collect the keys, and sort them"),
+	newRule(`encoding/gob\.Encoder\.Encode\w*`,
+		"writes maps in random order, and numbers types by their first use in the process; use protobuf or JSON"),
 
-	newRule(protobuf+`proto\.Marshal`, "writes map fields in random order; use lockstep.Marshal"),
-	newRule(protobuf+`types/known/anypb\.(New|Any\.MarshalFrom)`,
+	newRule(protobuf+`(proto\.Marshal|encoding/protodelim\.MarshalTo)`,
+		"writes map fields in random order; use lockstep.Marshal"),
+	newRule(marshalMethods+`|`+marshalFunctions, "writes map fields in random order; set the option Deterministic"),
+	newRule(protobuf+`(types/known/anypb\.(New|Any\.MarshalFrom)|ptypes\.MarshalAny)`,
 		"writes map fields in random order; use anypb.MarshalFrom with the option Deterministic"),
 
 	newRule(`math\.(Exp\w*|Log|Log10|Log1p|Log2|Pow|Cbrt|Hypot|A?(?i:sin|cos|tan)h?|Atan2|Sincos|Erf\w*|Gamma|Lgamma|[JY][01n])`,

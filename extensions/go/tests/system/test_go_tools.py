@@ -2,6 +2,7 @@
 """The tools for Go: `machine new`, `machine build`, the simulator, the package for `go test`, and `local --watch`."""
 
 import pathlib
+import re
 import shlex
 import shutil
 import textwrap
@@ -163,6 +164,12 @@ class Builds(Project):
         self.change("my_shop.go", "marshal(request))", "marshal(request)) //lockstep:allow for this test")
         self.change("my_shop.go", "return b }", "return b } //lockstep:allow there are no map fields")
         self.shell(BUILD)
+
+    def test_the_check_knows_the_order_of_protobuf_maps(self):
+        shutil.copy(FIXTURES / "protobuf_order.go", self.root)
+        lines = (self.root / "protobuf_order.go").read_text().splitlines()
+        marked = [str(number) for number, line in enumerate(lines, 1) if line.endswith("// reported")]
+        self.assertEqual(re.findall(r"(?m)^protobuf_order.go:(\d+):.*random order", self.shell(BUILD, 2)), marked)
 
     def test_the_check_reports_mistakes_and_spares_honest_code(self):
         self.root = settings.SOURCE / "extensions/go/determinism"

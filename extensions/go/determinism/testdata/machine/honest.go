@@ -3,10 +3,14 @@
 package main
 
 import (
+	"crypto/ed25519"
+	"encoding/gob"
 	"errors"
 	"fmt"
+	"log"
 	"maps"
 	"math"
+	"math/big"
 	"math/rand/v2"
 	"net"
 	"os"
@@ -38,6 +42,23 @@ func honest(seed uint64, err error, years int) {
 
 	time := logClock{}
 	use(time.Now())
+}
+
+func honestLibraries(decoder *gob.Decoder, seed []byte) {
+	use(decoder.Decode(nil), ed25519.Sign(ed25519.NewKeyFromSeed(seed), nil))
+	log.Print("a log line")
+}
+
+type tree struct {
+	Planted  time.Time
+	Children []tree
+}
+
+func honestFormats(count *int, sum *big.Int, root *tree, err *os.PathError, unknown any) {
+	use(fmt.Sprintf("%d %T %d %v %v", *count, count, sum, root, unknown), fmt.Errorf("failed: %w", err))
+	use(fmt.Sprintf("%[2]d %[1]T", count, 1), fmt.Sprint([]*big.Int{sum}, nil), fmt.Sprint(math.Modf(1)))
+	fmt.Fprintln(os.Stderr, count)
+	panic(fmt.Sprint(count))
 }
 
 func honestMaps(counts map[string]int) (total int64, names []string) {

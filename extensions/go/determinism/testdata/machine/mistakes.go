@@ -3,7 +3,13 @@
 package main
 
 import (
+	"crypto/ecdh"
+	"crypto/ed25519"
 	crypto "crypto/rand"
+	"crypto/rsa"
+	"encoding/gob"
+	"fmt"
+	"log"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -21,6 +27,12 @@ var started = clock.Now() // want time.Now reads this host's clock
 
 func init() {
 	use(mistakes, mapMistakes, honest, honestMaps, first[map[int]int], shared.IsExpired, shared.Stamp{})
+	use(libraryMistakes, addressMistakes, honestLibraries, honestFormats)
+
+	if started.IsZero() {
+		log.Fatal("the plugin does not load")
+	}
+	use(func() { log.Fatalln("a handler") }) // want log.Fatalln ends the process
 }
 
 func use(...any) {}
@@ -70,6 +82,26 @@ func mapMistakes(prices map[string]float64, counts map[string]int) (sum float64,
 	sort.Slice(names, func(a, b int) bool { return len(names[a]) < len(names[b]) })
 
 	return sum, hash, slices.Collect(maps.Keys(counts)) // want maps.Keys
+}
+
+func libraryMistakes(encoder *gob.Encoder, logger *log.Logger) {
+	use(encoder.Encode(1))              // want encoding/gob.Encoder.Encode writes maps in random order
+	use(ed25519.GenerateKey(nil))       // want draws random numbers
+	use(rsa.GenerateKey(nil, 2048))     // want draws random numbers
+	use(ecdh.X25519().GenerateKey(nil)) // want draws random numbers
+	logger.Fatalf("no")                 // want return an error
+	os.Exit(1)                          // want return an error
+}
+
+type link struct{ Next *link }
+
+func addressMistakes(count *int, first *link, when clock.Time) {
+	use(fmt.Sprintf("%v", count))                      // want fmt.Sprintf prints an address
+	use(fmt.Errorf("100%% of %*d: %d", 1, 2, count))   // want fmt.Errorf prints an address
+	use(fmt.Sprint(first))                             // want prints an address
+	use(fmt.Sprintf("%p", &when))                      // want prints an address
+	use(fmt.Appendf(nil, "%+v", []*int{count}))        // want prints an address
+	use(fmt.Sprintln(struct{ when clock.Time }{when})) // want prints an address
 }
 
 func first[M ~map[int]int](m M) int {
