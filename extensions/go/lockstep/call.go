@@ -24,6 +24,7 @@ func lockstep_go_call(callback C.int, first, second C.struct_lockstep_bytes) (co
 		}
 	}()
 
+	keepMemoryLimitFresh()
 	err := dispatch(tx, callback, first, second)
 	if err == nil {
 		return 0

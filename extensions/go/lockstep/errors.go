@@ -114,6 +114,8 @@ func appendDetails(text string, details []*anypb.Any) string {
 // abort is the value of a panic that is no bug, and rejects the call like a returned error.
 type abort struct{ error }
 
+var errAbandoned = status.Error(codes.Canceled, "nobody waits for this query any more")
+
 // abortUnless unwinds a call that has failed. The runtime has recorded the reason, which overrides this one.
 func abortUnless(hasSucceeded bool) {
 	if !hasSucceeded {

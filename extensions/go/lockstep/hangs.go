@@ -13,26 +13,30 @@ import (
 	"time"
 )
 
-const hangSeconds = 2
+// A call is reported after it has been seen so many more times, which is before its limit of CPU time can end it.
+const (
+	watchInterval = 250 * time.Millisecond
+	hangIntervals = 4
+)
 
 // watchForHangs prints the stack of a call that keeps running. The node cannot unwind a Go stack, so its own report of
 // a hang has only one frame. Standard error goes to the node's log.
 func watchForHangs() {
 	var watched C.uint64_t
-	var seconds int
+	var intervals int
 
 	for {
-		time.Sleep(time.Second)
+		time.Sleep(watchInterval)
 
 		running := C.go_running_call()
 		if running == 0 || running != watched {
-			watched, seconds = running, 0
+			watched, intervals = running, 0
 			continue
 		}
 
-		seconds++
-		if seconds == hangSeconds {
-			fmt.Fprintf(os.Stderr, "a call has been running for over %d s:\n%s\n", hangSeconds, stackOfCall())
+		intervals++
+		if intervals == hangIntervals {
+			fmt.Fprintf(os.Stderr, "a call has been running for over 1 s:\n%s\n", stackOfCall())
 		}
 	}
 }

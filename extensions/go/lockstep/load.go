@@ -26,10 +26,12 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 )
 
+// Go would start a thread for each core, and each thread's stack counts against runner.memory. One thread runs the
+// handlers, and the other the garbage collector.
+const processorCount = 2
+
 func init() {
-	// Go would start a thread for each core, and each thread's stack counts against runner.memory. One thread runs the
-	// handlers, and the other the garbage collector.
-	runtime.GOMAXPROCS(2)
+	runtime.GOMAXPROCS(processorCount)
 
 	// Go's own limit is 1 GB. An endless recursion must end as a crash, whose command is skipped, and not as a lack of
 	// memory, for which the replica would wait.
@@ -86,6 +88,8 @@ var load = sync.OnceValue(func() error {
 		definition.schema = schema
 	}
 
+	watchLiveHeap(false)
+	watchForFatalErrors()
 	go watchForHangs()
 	return nil
 })

@@ -26,12 +26,27 @@ uint64_t go_running_call(void)
     return atomic_load_explicit(&running_call, memory_order_relaxed);
 }
 
+uint64_t go_memory_left(void)
+{
+    const struct lockstep_host *host = go_current.host;
+    return LOCKSTEP_HAS(host, memory_left) ? host->memory_left(host->context) : UINT64_MAX;
+}
+
+static const volatile uint8_t *go_find_abandoned(const struct lockstep_host *host)
+{
+    static const uint8_t never;
+    const volatile uint8_t *abandoned = LOCKSTEP_HAS(host, abandoned) ? host->abandoned(host->context) : NULL;
+    return abandoned != NULL ? abandoned : &never;
+}
+
 static int go_enter(struct lockstep_state *state, enum go_callback callback, struct lockstep_bytes first,
                     struct lockstep_bytes second)
 {
     static uint64_t call_count;
 
     go_current.state = state;
+    go_current.host = state->host;
+    go_current.abandoned = go_find_abandoned(state->host);
     atomic_store_explicit(&running_call, ++call_count, memory_order_relaxed);
     const int code = lockstep_go_call((int)callback, first, second);
     atomic_store_explicit(&running_call, 0, memory_order_relaxed);
@@ -206,6 +221,7 @@ static void go_close(void *machine)
     struct host_copy *copy = *link;
     *link = copy->next;
     managed.close(machine);
+    if (go_current.host == &copy->host) go_current.host = NULL;
     free(copy);
 }
 

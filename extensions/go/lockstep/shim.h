@@ -40,14 +40,25 @@ struct go_index {
 /* The current call. It is a variable and not an argument, because cgo checks every pointer argument at run time. */
 struct go_call {
     struct lockstep_state *state;
-    const struct lockstep_job *job;   /* in on_answer() and on_failure() */
-    struct lockstep_check *check;     /* in check() */
-    struct lockstep_index_keys *keys; /* in an index function */
+    const struct lockstep_job *job;    /* in on_answer() and on_failure() */
+    struct lockstep_check *check;      /* in check() */
+    struct lockstep_index_keys *keys;  /* in an index function */
+    const struct lockstep_host *host;  /* also after the call, until its state machine is closed */
+    const volatile uint8_t *abandoned; /* not 0: nobody waits for this query. Never NULL */
+};
+
+/* What Go's runtime has printed since the start of its last panic or fatal error. */
+enum { GO_FATAL_REPORT_BYTES = 32 << 10 };
+struct go_fatal_report {
+    bool has_begun;
+    size_t count; /* leaves space for a NUL */
+    char text[GO_FATAL_REPORT_BYTES];
 };
 
 #pragma GCC visibility push(hidden)
 
 extern struct go_call go_current;
+extern struct go_fatal_report go_fatal_report;
 
 /* Has every callback. lockstep_go_load() removes those that the state machine lacks, and fills in the rest. */
 extern struct lockstep_managed go_definition;
@@ -59,6 +70,12 @@ struct go_index go_index_new(const char *name, bool is_unique, size_t number);
 
 /* Return the number of the call that is running, or 0 if none is. Any thread. */
 uint64_t go_running_call(void);
+
+/* As memory_left() of the current call's host. */
+uint64_t go_memory_left(void);
+
+/* From now on, explain a fatal error to the host. `module` is the path of the author's module, and must stay valid. */
+void go_fatal_watch(const char *module);
 
 #pragma GCC visibility pop
 

@@ -80,10 +80,15 @@ type Reader interface {
 	mustBeOpen()
 }
 
+// mustBeOpen precedes each access to the state. A query blocks all commands, so it ends here once nobody waits for it.
 func (v *View) mustBeOpen() {
 	if !v.isOpen {
 		panic("lockstep: a View or Tx is used after its call has returned")
 	}
+	if *C.go_current.abandoned != 0 {
+		panic(abort{errAbandoned})
+	}
+	keepMemoryLimitFresh()
 }
 
 // Get returns the value of a key, and whether the key exists.

@@ -283,6 +283,16 @@ class Calls(Case):
     def test_a_violated_invariant_is_reported(self):
         self.assertIn("the forbidden key exists", self.run_script("put forbidden\n", code=1))
 
+    def test_a_fatal_error_has_its_cause_and_the_authors_line(self):
+        out = self.run_script("recurse\n", code=1)
+        self.assertRegex(out, rf"(?s)signal 6 .*: fatal error: stack overflow\n.*{place_of('of the recursion')} \(recursive")
+
+    def test_the_advice_about_nondeterminism_is_for_go(self):
+        code, out, _ = process.run([settings.PROGRAM, "machine", "test", built(), "-"], stdin=b"order\n")
+        self.assertEqual(code, 1)
+        self.assertIn("slices.Sorted", out)
+        self.assertNotIn("memset", out)
+
     def test_messages_with_maps_are_the_same_in_every_process(self):
         script = pathlib.Path(self.directory, "script.txt")
         script.write_text('store k{1..9} ada\nSave {"id":"u{1..9}","scores":{"a":1,"b":2,"c":3}}\n? team\n')
@@ -439,7 +449,7 @@ class OnNodes(MachineCase):
         spinning = node.client.lockstep.Query.future(pb.QueryRequest(query=b"spin"), timeout=settings.timeout(60))
         self.addCleanup(spinning.cancel)
         self.wait(lambda: place_of("of the loop") in node.output.read_text())
-        self.assertIn("a call has been running for over 2 s", node.output.read_text())
+        self.assertIn("a call has been running for over 1 s", node.output.read_text())
 
     def test_status_says_what_to_do_about_long_queries(self):
         node = self.start()
@@ -455,6 +465,38 @@ class OnNodes(MachineCase):
 
         self.lockstep("propose", "hoard 1000", "--timeout", "60s", code=5)
         self.assertIn("raise runner.memory", node.output.read_text())
+
+    def test_a_fatal_error_is_listed_with_its_cause_and_the_authors_line(self):
+        node = self.start()
+        for command, cause, line in (
+            (("query", "overflow"), "fatal error: stack overflow", "of the recursion"),
+            (("propose", "stray"), "panic: on another goroutine", "of the stray panic"),
+        ):
+            self.assertNotIn(cause, self.lockstep(*command, "--timeout", "60s", code=5))
+            self.wait(lambda line=line: place_of(line) in self.lockstep("machine", "calls"))
+            self.assertIn(cause, self.lockstep("machine", "calls"))
+            self.wait(lambda: node.write(b"put key value"))
+
+    def test_garbage_is_collected_before_it_exceeds_the_memory_that_the_state_leaves(self):
+        node = self.start(sections={"runner": {"memory": "256MiB"}})
+        self.assertEqual(node.write(b"churn 180").reply, b"2880")
+        self.assertNotIn("fatal error", node.output.read_text())
+
+    def test_the_memory_limit_falls_as_the_state_grows(self):
+        node = self.start(sections={"runner": {"memory": "256MiB"}})
+        before = int(node.read(b"memory-limit").reply)
+        for key in range(20):
+            node.write(f"big {key} 2000000".encode())
+        self.wait(lambda: int(node.read(b"memory-limit").reply) < before - 25)
+
+    def test_a_query_ends_at_its_next_access_once_nobody_waits(self):
+        node = self.start(sections={"runner": {"call_timeout": "10m"}})
+        endless = node.client.lockstep.Query.future(pb.QueryRequest(query=b"poll"), timeout=settings.timeout(60))
+        self.wait(lambda: "a call has been running" in node.output.read_text())
+        endless.cancel()
+
+        self.assertEqual(node.read(b"get initialized").reply, b"true yes")
+        self.assertNotIn("Latest faults", self.lockstep("machine", "calls"))
 
     def test_every_kind_of_method_is_served(self):
         node = self.start()

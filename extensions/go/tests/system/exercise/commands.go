@@ -10,6 +10,7 @@ import (
 	"iter"
 	"math"
 	"runtime"
+	"runtime/debug"
 	"strconv"
 	"strings"
 	"time"
@@ -94,6 +95,15 @@ func apply(tx *lockstep.Tx, command []byte) ([]byte, error) {
 			hoard = append(hoard, make([]byte, 1<<20))
 		}
 		return show(len(hoard))
+	case "churn":
+		return show(churn(number(first)))
+	case "stray":
+		go misbehave(tx, "nil-elsewhere") //lockstep:allow it is under test
+		spin()
+	case "order":
+		for key := range map[int]bool{1: true, 2: true, 3: true, 4: true} { //lockstep:allow it is under test
+			tx.Emit("key", fmt.Append(nil, key))
+		}
 	case "keep":
 		keptTx = tx
 	default:
@@ -108,6 +118,8 @@ func misbehave(tx *lockstep.Tx, how string) {
 	switch how {
 	case "nil":
 		missing.Age++ // the line of the dereference
+	case "nil-elsewhere":
+		panic("on another goroutine") // the line of the stray panic
 	case "twice": // the harness would take Go's own text in a node's log for a report of UBSan
 		defer func() { panic(fmt.Sprint("secret ", recover() != nil)) }()
 		misbehave(tx, "nil")
@@ -134,7 +146,23 @@ func depth(level uint) uint {
 	if level == math.MaxUint {
 		return 0
 	}
-	return depth(level+1) + 1
+	return depth(level+1) + 1 // the line of the recursion
+}
+
+var garbage []byte
+
+// churn holds so many MiB while it makes three times as much garbage.
+func churn(mebibytes int) int {
+	var kept [][]byte
+	for range 16 * mebibytes {
+		kept = append(kept, make([]byte, 64<<10))
+	}
+	for range 3 * len(kept) {
+		garbage = make([]byte, 64<<10)
+	}
+
+	runtime.KeepAlive(kept)
+	return len(kept)
 }
 
 func spin() {
@@ -198,6 +226,13 @@ func query(view *lockstep.View, line []byte) ([]byte, error) {
 		return show(early.UnpinnedText)
 	case "spin":
 		spin()
+	case "poll":
+		for !view.Has("never") {
+		}
+	case "overflow":
+		return show(depth(0))
+	case "memory-limit":
+		return show(debug.SetMemoryLimit(-1) >> 20)
 	}
 	return nil, errors.New("the verb is unknown")
 }
