@@ -285,7 +285,8 @@ class Calls(Case):
 
     def test_a_fatal_error_has_its_cause_and_the_authors_line(self):
         out = self.run_script("recurse\n", code=1)
-        self.assertRegex(out, rf"(?s)signal 6 .*: fatal error: stack overflow\n.*{place_of('of the recursion')} \(recursive")
+        self.assertIn("(Aborted): fatal error: stack overflow", out)
+        self.assertIn(f"main.depth at {place_of('of the recursion')} (recursive)", out)
 
     def test_the_advice_about_nondeterminism_is_for_go(self):
         code, out, _ = process.run([settings.PROGRAM, "machine", "test", built(), "-"], stdin=b"order\n")
@@ -468,11 +469,11 @@ class OnNodes(MachineCase):
 
     def test_a_fatal_error_is_listed_with_its_cause_and_the_authors_line(self):
         node = self.start()
-        for command, cause, line in (
-            (("query", "overflow"), "fatal error: stack overflow", "of the recursion"),
-            (("propose", "stray"), "panic: on another goroutine", "of the stray panic"),
+        for command, code, cause, line in (
+            (("query", "overflow"), 1, "fatal error: stack overflow", "of the recursion"),
+            (("propose", "stray"), 5, "panic: on another goroutine", "of the stray panic"),
         ):
-            self.assertNotIn(cause, self.lockstep(*command, "--timeout", "60s", code=5))
+            self.assertNotIn(cause, self.lockstep(*command, "--timeout", "60s", code=code))
             self.wait(lambda line=line: place_of(line) in self.lockstep("machine", "calls"))
             self.assertIn(cause, self.lockstep("machine", "calls"))
             self.wait(lambda: node.write(b"put key value"))
