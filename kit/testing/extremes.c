@@ -43,8 +43,8 @@ static bool extremes_choose_time(struct random *random, struct slice owner, uint
     return true;
 }
 
-/* Returns the bits for message_put_number(). The same bits are the limits of signed, unsigned and ZigZag numbers. */
-static uint64_t extremes_choose_number(struct random *random, const struct message_field *field)
+/* Returns the bits for request_put_number(). The same bits are the limits of signed, unsigned and ZigZag numbers. */
+static uint64_t extremes_choose_number(struct random *random, const struct request_field *field)
 {
     static const int64_t wide[] = {0, -1, INT64_MAX, INT64_MAX, INT64_MIN, -2};
     static const int32_t narrow[] = {0, -1, INT32_MAX, INT32_MAX, INT32_MIN, -2};
@@ -77,13 +77,13 @@ static void extremes_put_text(struct random *random, uint32_t number, struct sli
     kit_append(&text, length > 0 ? present : NO_BYTES);
     while (buffer_count(&text) < length) kit_append(&text, filler);
 
-    message_put_bytes(to, number, slice_of_buffer(&text));
+    request_put_bytes(to, number, slice_of_buffer(&text));
     buffer_close(&text);
 }
 
 /* --- messages --- */
 
-static void extremes_change(struct extremes *extremes, const struct message_field *owner, struct slice message,
+static void extremes_change(struct extremes *extremes, const struct request_field *owner, struct slice message,
                             unsigned depth, struct buffer *to);
 
 static struct filler extremes_filler(struct extremes *extremes, unsigned values)
@@ -99,22 +99,22 @@ static struct slice extremes_content(const struct buffer *message, uint32_t numb
 
 /* Choose a random field of the owner's type, and append `message` without the other members of that field's oneof. The
  * result has the number 0 if the type has no fields. */
-static struct message_field extremes_choose_field(struct extremes *extremes, const struct message_field *owner,
+static struct request_field extremes_choose_field(struct extremes *extremes, const struct request_field *owner,
                                                   struct slice message, struct buffer *to)
 {
     struct buffer fields = {0};
-    struct message_field chosen = {0};
-    message_fields_list(extremes->descriptors, owner, &fields);
-    for (size_t i = 0; i < MESSAGE_FIELD_COUNT(fields); i++)
-        if (random_chance(&extremes->random, 1, i + 1)) chosen = MESSAGE_FIELDS(fields)[i]; /* reservoir sampling */
+    struct request_field chosen = {0};
+    request_fields_list(extremes->descriptors, owner, &fields);
+    for (size_t i = 0; i < REQUEST_FIELD_COUNT(fields); i++)
+        if (random_chance(&extremes->random, 1, i + 1)) chosen = REQUEST_FIELDS(fields)[i]; /* reservoir sampling */
 
     struct lockstep_wire wire = lockstep_wire_of(message.data, message.size);
     struct lockstep_wire_field present;
     for (const uint8_t *start = wire.at; lockstep_wire_next(&wire, &present) == 1; start = wire.at) {
         bool is_rival = false;
-        for (size_t i = 0; i < MESSAGE_FIELD_COUNT(fields); i++) {
-            const struct message_field *field = &MESSAGE_FIELDS(fields)[i];
-            is_rival |= field->number == present.number && message_fields_are_rivals(field, &chosen);
+        for (size_t i = 0; i < REQUEST_FIELD_COUNT(fields); i++) {
+            const struct request_field *field = &REQUEST_FIELDS(fields)[i];
+            is_rival |= field->number == present.number && request_fields_are_rivals(field, &chosen);
         }
         if (!is_rival) kit_append(to, slice_of_bytes(start, (size_t)(wire.at - start)));
     }
@@ -131,18 +131,18 @@ static void extremes_change_any(struct extremes *extremes, struct slice any, uns
     struct slice name = url;
     (void)slice_split(&name, '/');
 
-    const struct message_field packed = message_field_of_type(extremes->descriptors, name);
+    const struct request_field packed = request_field_of_type(extremes->descriptors, name);
     struct buffer value = {0};
     extremes_change(extremes, &packed, descriptor_field(any, ANY_VALUE), depth, &value);
 
-    message_put_bytes(to, ANY_TYPE_URL, url);
-    message_put_bytes(to, ANY_VALUE, slice_of_buffer(&value));
+    request_put_bytes(to, ANY_TYPE_URL, url);
+    request_put_bytes(to, ANY_VALUE, slice_of_buffer(&value));
     buffer_close(&value);
 }
 
 /* Append an occurrence of a field that is a message, with one of its own fields changed. */
 /* NOLINTNEXTLINE(misc-no-recursion): the depth is limited */
-static void extremes_put_changed(struct extremes *extremes, const struct message_field *field, struct slice present,
+static void extremes_put_changed(struct extremes *extremes, const struct request_field *field, struct slice present,
                                  unsigned depth, struct buffer *to)
 {
     struct buffer nested = {0};
@@ -153,14 +153,14 @@ static void extremes_put_changed(struct extremes *extremes, const struct message
     else
         extremes_change(extremes, field, present, depth + 1, &nested);
 
-    message_put_bytes(to, field->number, slice_of_buffer(&nested));
+    request_put_bytes(to, field->number, slice_of_buffer(&nested));
     buffer_close(&nested);
 }
 
 /* The same for a message that the request lacks. Its other fields are empty or, in case the handler validates them,
  * filled. An Any is always filled, because it needs a type. */
 /* NOLINTNEXTLINE(misc-no-recursion): the depth is limited */
-static void extremes_put_new(struct extremes *extremes, const struct message_field *field, unsigned depth,
+static void extremes_put_new(struct extremes *extremes, const struct request_field *field, unsigned depth,
                              struct buffer *to)
 {
     struct filler filler = extremes_filler(extremes, FILLED_VALUES_MAX);
@@ -174,7 +174,7 @@ static void extremes_put_new(struct extremes *extremes, const struct message_fie
 
 /* Append a map's present entries with eight more, or with one of them changed, or both. */
 /* NOLINTNEXTLINE(misc-no-recursion): the depth is limited */
-static void extremes_put_map(struct extremes *extremes, const struct message_field *map, struct slice present,
+static void extremes_put_map(struct extremes *extremes, const struct request_field *map, struct slice present,
                              unsigned depth, struct buffer *to)
 {
     struct random *random = &extremes->random;
@@ -198,21 +198,21 @@ static void extremes_put_map(struct extremes *extremes, const struct message_fie
         if (i == changed)
             extremes_put_changed(extremes, map, entry, depth, to);
         else
-            message_put_bytes(to, map->number, entry);
+            request_put_bytes(to, map->number, entry);
     }
     buffer_close(&entries);
 }
 
 /* Append `message` with one field changed. `owner` is the field whose value the message is. */
 /* NOLINTNEXTLINE(misc-no-recursion): the depth is limited */
-static void extremes_change(struct extremes *extremes, const struct message_field *owner, struct slice message,
+static void extremes_change(struct extremes *extremes, const struct request_field *owner, struct slice message,
                             unsigned depth, struct buffer *to)
 {
     struct random *random = &extremes->random;
     struct filler filler = extremes_filler(extremes, REPEATED_VALUES_MAX);
     struct buffer rest = {0}, taken = {0};
-    const struct message_field field = extremes_choose_field(extremes, owner, message, &rest);
-    const struct slice present = message_take_field(slice_of_buffer(&rest), field.number, to, &taken);
+    const struct request_field field = extremes_choose_field(extremes, owner, message, &rest);
+    const struct slice present = request_take_field(slice_of_buffer(&rest), field.number, to, &taken);
     const bool is_present = buffer_count(&taken) > 0;
     uint64_t bits;
 
@@ -228,14 +228,14 @@ static void extremes_change(struct extremes *extremes, const struct message_fiel
         extremes_put_changed(extremes, &field, present, depth, to);
     } else if (field.type == DESCRIPTOR_TYPE_MESSAGE) {
         extremes_put_new(extremes, &field, depth, to);
-    } else if (message_field_is_text(&field)) {
+    } else if (request_field_is_text(&field)) {
         extremes_put_text(random, field.number, present, to);
     } else if (field.type == DESCRIPTOR_TYPE_ENUM && random_chance(random, 1, 2)) {
         filler_put_item(&filler, &field, to); /* a declared value */
     } else {
         if (!extremes_choose_time(random, owner->type_name, field.number, &bits))
             bits = extremes_choose_number(random, &field);
-        message_put_number(to, &field, bits);
+        request_put_number(to, &field, bits);
     }
 
     buffer_close(&rest);
@@ -250,7 +250,7 @@ static bool extremes_write_request(struct extremes *extremes, const struct machi
                                    const struct service_method *method, struct slice request, struct buffer *to)
 {
     const struct slice type_name = slice_of_bytes(method->request_type.at, method->request_type.count);
-    const struct message_field whole = message_field_of_type(extremes->descriptors, type_name);
+    const struct request_field whole = request_field_of_type(extremes->descriptors, type_name);
     struct filler filler = extremes_filler(extremes, FILLED_VALUES_MAX);
 
     struct buffer changed = {0}, json = {0};

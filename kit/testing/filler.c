@@ -12,7 +12,7 @@ enum { FILLER_LEVELS = 2, FILLER_REQUIRED_LEVELS = 4 };
 
 /* A message that is being filled, and those around it. */
 struct filled_message {
-    const struct message_field *owner;
+    const struct request_field *owner;
     unsigned index; /* in its list or map. Scalars depend on it, so that keys differ */
     const struct filled_message *outer;
 };
@@ -34,8 +34,8 @@ static struct slice filler_choose_child(struct filler *filler, struct slice desc
     return chosen;
 }
 
-/* Returns the bits for message_put_number(). Fractions make a sum depend on its order. */
-static uint64_t filler_choose_number(struct filler *filler, const struct message_field *field, unsigned index)
+/* Returns the bits for request_put_number(). Fractions make a sum depend on its order. */
+static uint64_t filler_choose_number(struct filler *filler, const struct request_field *field, unsigned index)
 {
     const double fraction = (index + 1) / 10.0;
     const float short_fraction = (float)fraction;
@@ -79,7 +79,7 @@ static void filler_choose_type(struct filler *filler, struct buffer *to)
         kit_append(to, descriptor_field(chosen, DESCRIPTOR_NAME));
 
         chosen = filler_choose_child(filler, chosen, DESCRIPTOR_MESSAGE_NESTED);
-        if (chosen.size == 0 || message_descriptor_is_map_entry(chosen) || random_chance(filler->random, 1, 2)) return;
+        if (chosen.size == 0 || request_descriptor_is_map_entry(chosen) || random_chance(filler->random, 1, 2)) return;
     }
 }
 
@@ -93,11 +93,11 @@ static void filler_fill_any(struct filler *filler, const struct filled_message *
 
     struct slice name = slice_of_buffer(&url);
     (void)slice_take(&name, prefix);
-    const struct message_field packed = message_field_of_type(filler->descriptors, name);
+    const struct request_field packed = request_field_of_type(filler->descriptors, name);
     filler_fill(filler, &(struct filled_message){&packed, any->index, any}, NO_BYTES, &value);
 
-    message_put_bytes(to, ANY_TYPE_URL, slice_of_buffer(&url));
-    message_put_bytes(to, ANY_VALUE, slice_of_buffer(&value));
+    request_put_bytes(to, ANY_TYPE_URL, slice_of_buffer(&url));
+    request_put_bytes(to, ANY_VALUE, slice_of_buffer(&value));
     buffer_close(&url);
     buffer_close(&value);
 }
@@ -105,7 +105,7 @@ static void filler_fill_any(struct filler *filler, const struct filled_message *
 /* --- fields --- */
 
 static bool filler_has_space(const struct filler *filler, const struct filled_message *outer,
-                             const struct message_field *field)
+                             const struct request_field *field)
 {
     if (field->type == DESCRIPTOR_TYPE_GROUP) return false; /* it has no JSON */
 
@@ -118,17 +118,17 @@ static bool filler_has_space(const struct filler *filler, const struct filled_me
 
 /* NOLINTNEXTLINE(misc-no-recursion): filler_has_space() limits the depth */
 static void filler_put_occurrence(struct filler *filler, const struct filled_message *outer,
-                                  const struct message_field *field, unsigned index, struct buffer *to)
+                                  const struct request_field *field, unsigned index, struct buffer *to)
 {
     if (filler->values_left > 0) filler->values_left--;
 
-    if (message_field_is_text(field)) {
+    if (request_field_is_text(field)) {
         const char text[] = {'k', (char)('a' + index)};
-        message_put_bytes(to, field->number, slice_of_bytes(text, sizeof text));
+        request_put_bytes(to, field->number, slice_of_bytes(text, sizeof text));
         return;
     }
     if (field->type != DESCRIPTOR_TYPE_MESSAGE) {
-        message_put_number(to, field, filler_choose_number(filler, field, index));
+        request_put_number(to, field, filler_choose_number(filler, field, index));
         return;
     }
 
@@ -139,11 +139,11 @@ static void filler_put_occurrence(struct filler *filler, const struct filled_mes
     else
         filler_fill(filler, &filled, NO_BYTES, &nested);
 
-    message_put_bytes(to, field->number, slice_of_buffer(&nested));
+    request_put_bytes(to, field->number, slice_of_buffer(&nested));
     buffer_close(&nested);
 }
 
-static unsigned filler_count_occurrences(const struct message_field *field)
+static unsigned filler_count_occurrences(const struct request_field *field)
 {
     if (!field->is_map) return FILLER_LIST_ITEMS;
 
@@ -153,7 +153,7 @@ static unsigned filler_count_occurrences(const struct message_field *field)
 
 /* NOLINTNEXTLINE(misc-no-recursion): filler_has_space() limits the depth */
 static void filler_put_value(struct filler *filler, const struct filled_message *outer,
-                             const struct message_field *field, struct buffer *to)
+                             const struct request_field *field, struct buffer *to)
 {
     if (!field->is_repeated) {
         filler_put_occurrence(filler, outer, field, outer != nullptr ? outer->index : 0, to);
@@ -163,12 +163,12 @@ static void filler_put_value(struct filler *filler, const struct filled_message 
     for (unsigned i = 0; i < filler_count_occurrences(field); i++) filler_put_occurrence(filler, outer, field, i, to);
 }
 
-void filler_put_field(struct filler *filler, const struct message_field *field, struct buffer *to)
+void filler_put_field(struct filler *filler, const struct request_field *field, struct buffer *to)
 {
     filler_put_value(filler, nullptr, field, to);
 }
 
-void filler_put_item(struct filler *filler, const struct message_field *field, struct buffer *to)
+void filler_put_item(struct filler *filler, const struct request_field *field, struct buffer *to)
 {
     filler_put_occurrence(filler, nullptr, field, 0, to);
 }
@@ -176,25 +176,25 @@ void filler_put_item(struct filler *filler, const struct message_field *field, s
 /* --- messages --- */
 
 /* Whether the message has the field, or another member of its oneof. */
-static bool filler_is_taken(struct slice message, const struct buffer *fields, const struct message_field *field)
+static bool filler_is_taken(struct slice message, const struct buffer *fields, const struct request_field *field)
 {
     struct lockstep_wire wire = lockstep_wire_of(message.data, message.size);
     for (struct lockstep_wire_field present; lockstep_wire_next(&wire, &present) == 1;) {
         if (present.number == field->number) return true;
 
-        for (size_t i = 0; field->oneof != 0 && i < MESSAGE_FIELD_COUNT(*fields); i++) {
-            const struct message_field *other = &MESSAGE_FIELDS(*fields)[i];
-            if (other->number == present.number && message_fields_are_rivals(other, field)) return true;
+        for (size_t i = 0; field->oneof != 0 && i < REQUEST_FIELD_COUNT(*fields); i++) {
+            const struct request_field *other = &REQUEST_FIELDS(*fields)[i];
+            if (other->number == present.number && request_fields_are_rivals(other, field)) return true;
         }
     }
     return false;
 }
 
-/* The field with this number if it is a message of the author's. A well-known type is a single value, and so is whole. */
-static const struct message_field *filler_find_nested(const struct buffer *fields, uint32_t number)
+/* The field with this number if it is a message of the author's. A well-known type counts as a single value. */
+static const struct request_field *filler_find_nested(const struct buffer *fields, uint32_t number)
 {
-    for (size_t i = 0; i < MESSAGE_FIELD_COUNT(*fields); i++) {
-        const struct message_field *field = &MESSAGE_FIELDS(*fields)[i];
+    for (size_t i = 0; i < REQUEST_FIELD_COUNT(*fields); i++) {
+        const struct request_field *field = &REQUEST_FIELDS(*fields)[i];
         struct slice name = field->type_name;
         if (field->number == number && field->type == DESCRIPTOR_TYPE_MESSAGE)
             return slice_take(&name, "google.protobuf.") ? nullptr : field;
@@ -211,7 +211,7 @@ static void filler_fill_present(struct filler *filler, const struct filled_messa
     struct lockstep_wire_field present;
 
     for (const uint8_t *start = wire.at; lockstep_wire_next(&wire, &present) == 1; start = wire.at) {
-        const struct message_field *field = filler_find_nested(fields, present.number);
+        const struct request_field *field = filler_find_nested(fields, present.number);
         if (field == nullptr || present.type != LOCKSTEP_WIRE_BYTES) {
             kit_append(to, slice_of_bytes(start, (size_t)(wire.at - start)));
             continue;
@@ -220,7 +220,7 @@ static void filler_fill_present(struct filler *filler, const struct filled_messa
         struct buffer nested = {0};
         filler_fill(filler, &(struct filled_message){field, 0, filled}, slice_of_bytes(present.bytes, present.count),
                     &nested);
-        message_put_bytes(to, field->number, slice_of_buffer(&nested));
+        request_put_bytes(to, field->number, slice_of_buffer(&nested));
         buffer_close(&nested);
     }
 }
@@ -231,14 +231,15 @@ static void filler_fill(struct filler *filler, const struct filled_message *fill
                         struct buffer *to)
 {
     struct buffer fields = {0};
-    message_fields_list(filler->descriptors, filled->owner, &fields);
+    request_fields_list(filler->descriptors, filled->owner, &fields);
     filler_fill_present(filler, filled, &fields, message, to);
 
     /* A random order gives each member of a oneof its turn, and each field a chance before the values run out. */
-    struct message_field *unvisited = MESSAGE_FIELDS(fields);
-    for (size_t left = MESSAGE_FIELD_COUNT(fields); left > 0; left--) {
-        const size_t chosen = random_below(filler->random, left);
-        const struct message_field field = unvisited[chosen];
+    struct request_field *unvisited = REQUEST_FIELDS(fields);
+    for (size_t left = REQUEST_FIELD_COUNT(fields); left > 0; left--) {
+        /* Inside an Any, the JSON printer needs the key of a map's entry first. */
+        const size_t chosen = filled->owner->is_map ? 0 : random_below(filler->random, left);
+        const struct request_field field = unvisited[chosen];
         unvisited[chosen] = unvisited[left - 1];
         unvisited[left - 1] = field;
 
@@ -248,7 +249,7 @@ static void filler_fill(struct filler *filler, const struct filled_message *fill
     buffer_close(&fields);
 }
 
-void filler_fill_message(struct filler *filler, const struct message_field *owner, struct slice message,
+void filler_fill_message(struct filler *filler, const struct request_field *owner, struct slice message,
                          struct buffer *to)
 {
     struct buffer filled = {0};

@@ -80,8 +80,8 @@ func (p *program) verbsOf(format ast.Expr) (verbs []string) {
 	return verbs
 }
 
-// showsAddress follows the rules of fmt, which prints the target of a pointer only at the top level, and only if that is
-// a struct, an array, a slice or a map.
+// showsAddress follows the rules of fmt, which prints the target of a pointer only at the top level, and only if that
+// is a struct, an array, a slice or a map.
 func showsAddress(operand types.Type, verb string) bool {
 	if operand == nil || formatsItself(operand, verb) {
 		return false

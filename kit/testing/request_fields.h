@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* message_fields.h - describes the fields of a protobuf message type, and edits them in an encoded message.
+/* request_fields.h - describes the fields of a protobuf message type, and edits them in an encoded message.
  * `descriptors` is a FileDescriptorSet, into which all descriptions point. Thread: any. */
-#ifndef LOCKSTEP_KIT_TESTING_MESSAGE_FIELDS_H
-#define LOCKSTEP_KIT_TESTING_MESSAGE_FIELDS_H
+#ifndef LOCKSTEP_KIT_TESTING_REQUEST_FIELDS_H
+#define LOCKSTEP_KIT_TESTING_REQUEST_FIELDS_H
 
 #include "base/buffer.h"
 #include "proto/descriptors.h"
@@ -10,7 +10,7 @@
 #define ANY_TYPE_NAME "google.protobuf.Any"
 enum { ANY_TYPE_URL = 1, ANY_VALUE = 2 }; /* its fields */
 
-struct message_field {
+struct request_field {
     uint32_t number, type;
     uint32_t oneof; /* 1 + the index of its oneof; 0 = it is in none */
     bool is_repeated, is_map;
@@ -19,30 +19,30 @@ struct message_field {
 };
 
 /* A field that stands for a whole message of the type with this full name. Its descriptor is empty if there is none. */
-struct message_field message_field_of_type(struct slice descriptors, struct slice type_name);
+struct request_field request_field_of_type(struct slice descriptors, struct slice type_name);
 
-/* Append the fields of the owner's type to a buffer of struct message_field. */
-void message_fields_list(struct slice descriptors, const struct message_field *owner, struct buffer *to);
-#define MESSAGE_FIELDS(buffer)      ((struct message_field *)(void *)(buffer).memory)
-#define MESSAGE_FIELD_COUNT(buffer) ((buffer).end / sizeof(struct message_field))
+/* Append the fields of the owner's type to a buffer of struct request_field. */
+void request_fields_list(struct slice descriptors, const struct request_field *owner, struct buffer *to);
+#define REQUEST_FIELDS(buffer)      ((struct request_field *)(void *)(buffer).memory)
+#define REQUEST_FIELD_COUNT(buffer) ((buffer).end / sizeof(struct request_field))
 
 /* Whether protoc has made up this message type for the entries of a map. */
-bool message_descriptor_is_map_entry(struct slice descriptor);
+bool request_descriptor_is_map_entry(struct slice descriptor);
 
-bool message_field_is_text(const struct message_field *field);
+bool request_field_is_text(const struct request_field *field);
 
 /* Whether two different fields are members of the same oneof. */
-bool message_fields_are_rivals(const struct message_field *a, const struct message_field *b);
+bool request_fields_are_rivals(const struct request_field *a, const struct request_field *b);
 
 /* Append a field that is a string, bytes or a message. */
-void message_put_bytes(struct buffer *to, uint32_t number, struct slice bytes);
+void request_put_bytes(struct buffer *to, uint32_t number, struct slice bytes);
 
 /* Append a field of any other type. `bits` is the value in the field's own encoding. */
-void message_put_number(struct buffer *to, const struct message_field *field, uint64_t bits);
+void request_put_number(struct buffer *to, const struct request_field *field, uint64_t bits);
 
 /* Append the occurrences of the field with this number to ret_taken, and the other fields to ret_rest. Returns the
  * content of the last occurrence. */
-struct slice message_take_field(struct slice message, uint32_t number, struct buffer *ret_rest,
+struct slice request_take_field(struct slice message, uint32_t number, struct buffer *ret_rest,
                                 struct buffer *ret_taken);
 
 #endif
