@@ -286,6 +286,7 @@ bool node_removed(const struct node *node) { return replication_removed(&node->r
 bool node_machine_refuses(const struct node *node) { return apply_machine_refuses(&node->apply); }
 enum node_quarantine node_quarantine_of(const struct node *node, struct command_mark command) { return node_quarantine_find(&node->apply, command); }
 void node_note_failed_rehearsal(struct node *node, uint64_t hash) { node_quarantine_rehearsal(&node->apply, hash); }
+void node_note_survived_rehearsal(struct node *node, uint64_t hash) { node_quarantine_forget(&node->apply, hash); }
 const char *node_commands_obstacle(const struct node *node) { return node_lag_obstacle(&node->apply); }
 uint64_t node_key_retention_ns(const struct node *node) { return node_keys_retention_ns(&node->requests); }
 uint64_t node_key_time_ms(const struct node *node, uint64_t date_ms, bool always) { return node_keys_time_ms(&node->requests, date_ms, always); }

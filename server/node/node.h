@@ -352,6 +352,8 @@ enum node_quarantine : uint8_t {
 /* The hashes are those of channel_request_hash(). Only the latest 64 skips and 64 rehearsals are remembered. */
 enum node_quarantine node_quarantine_of(const struct node *node, struct command_mark command);
 void node_note_failed_rehearsal(struct node *node, uint64_t hash);
+/* Forget the failures of these bytes whose minute is over. */
+void node_note_survived_rehearsal(struct node *node, uint64_t hash);
 
 /* Like node_propose(), but the answer comes through `queried`. Returns ENOTFOUND if min_index is of another cluster
  * than node_cluster_id(). If the query was forwarded and the connection to the leader is lost, the answer is

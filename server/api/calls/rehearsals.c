@@ -11,7 +11,7 @@
  *
  * A command that hangs occupies one of the client's two copies until it times out, so its repetitions must get none.
  * They are rejected for a minute, and keep the client a suspect. Then one of them is rehearsed again, however many
- * other commands have survived.
+ * other commands have survived. If it survives too, its cause was repaired, and it is an ordinary command again.
  *
  *   NONE ── rehearsal_ask() ──> RUNNING ── the node answers ──> DONE ── rehearsal_ask() again ──> NONE
  *
@@ -182,7 +182,10 @@ void rehearsal_answered(struct api *api, uint32_t work, const struct reply *answ
         rehearsal_note_crash(api, &api->works[work]);
         node_note_failed_rehearsal(api->node, api->works[work].hash);
     }
-    if (answer->error == 0) rehearsal_note_survival(api, &api->works[work]);
+    if (answer->error == 0) {
+        rehearsal_note_survival(api, &api->works[work]);
+        node_note_survived_rehearsal(api->node, api->works[work].hash);
+    }
     work_free(api, work);
     if (call == NULL) return;
 

@@ -82,6 +82,20 @@ void node_quarantine_rehearsal(struct apply *apply, uint64_t hash)
     quarantine_add(apply, &apply->answers->rehearsals, (struct command_mark){.hash = hash});
 }
 
+/* A mark that has not expired stays. Only a retry is rehearsed meanwhile, and that survives without being applied. */
+static void quarantine_remove_expired(const struct apply *apply, struct quarantine *quarantine, uint64_t hash)
+{
+    for (unsigned i = 0; i < QUARANTINE_MAX; i++)
+        if (quarantine->marks[i].hash == hash && apply->now_ns >= quarantine->until_ns[i])
+            quarantine->marks[i] = (struct command_mark){};
+}
+
+void node_quarantine_forget(struct apply *apply, uint64_t hash)
+{
+    quarantine_remove_expired(apply, &apply->answers->commands, hash);
+    quarantine_remove_expired(apply, &apply->answers->rehearsals, hash);
+}
+
 enum node_quarantine node_quarantine_find(const struct apply *apply, struct command_mark command)
 {
     const struct node_answers *a = apply->answers;

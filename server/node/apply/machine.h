@@ -122,8 +122,9 @@ void node_reply_explain_skip(struct reply *reply, struct fault_text *why);
 
 /* Reject other commands with the bytes of this skipped command, for a minute (X7). */
 void node_quarantine_command(struct apply *apply, const struct command_mark *mark);
-/* As node_note_failed_rehearsal() and node_quarantine_of(). */
+/* As node_note_failed_rehearsal(), node_note_survived_rehearsal() and node_quarantine_of(). */
 void node_quarantine_rehearsal(struct apply *apply, uint64_t hash);
+void node_quarantine_forget(struct apply *apply, uint64_t hash);
 enum node_quarantine node_quarantine_find(const struct apply *apply, struct command_mark command);
 /* Empty the quarantine, because a new version may have fixed the fault. */
 void node_quarantine_lift(struct apply *apply);

@@ -90,6 +90,12 @@ void node_note_failed_rehearsal(struct node *node, uint64_t hash)
     node->failed_hash = hash;
 }
 
+void node_note_survived_rehearsal(struct node *node, uint64_t hash)
+{
+    (void)hash;
+    if (node->quarantine == NODE_QUARANTINE_RELEASED) node->quarantine = NODE_QUARANTINE_NONE;
+}
+
 bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
 {
     lk_assert(node->asked[place].tag == tag);

@@ -158,7 +158,7 @@ TEST(a_command_that_fails_its_rehearsal_enters_the_quarantine)
     ck_assert_uint_eq(rig.node.failed_hash, channel_request_hash(COMMAND_MACHINE, "", (const uint8_t *)"xx", 2));
 }
 
-TEST_LOOP(a_quarantined_command_gets_no_rehearsal_until_it_is_released_and_then_always, 0, 2)
+TEST_LOOP(a_quarantined_command_gets_no_rehearsal_until_it_is_released_and_then_needs_one, 0, 2)
 {
     crash(paths[0]);
     survive(100);
@@ -174,6 +174,18 @@ TEST_LOOP(a_quarantined_command_gets_no_rehearsal_until_it_is_released_and_then_
     rig.node.quarantine = NODE_QUARANTINE_RELEASED;
     send_command(paths[0]);
     answer_rehearsal(LOCKSTEP_EMACHINE);
+}
+
+TEST(a_released_command_that_survives_is_rehearsed_no_more)
+{
+    crash(paths[0]);
+    survive(100);
+
+    rig.node.quarantine = NODE_QUARANTINE_RELEASED;
+    survive(1);
+
+    send_command(paths[0]);
+    answer_command(0);
 }
 
 TEST_LOOP(a_quarantined_command_of_a_session_is_proposed_only_if_it_is_a_retry, 0, 2)
