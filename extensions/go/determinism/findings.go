@@ -33,10 +33,15 @@ func (p *program) findings() []finding {
 	allowed := p.allowedLines()
 	harmless := map[ast.Node]bool{}
 
-	for _, declaration := range p.reachable() {
+	reachable := p.reachable()
+	for declaration := range p.runOnlyWhileLoading(reachable) {
+		p.markFatalCalls(declaration, harmless)
+	}
+
+	for _, declaration := range reachable {
 		for node := range ast.Preorder(declaration) {
 			p.markHarmlessParts(node, harmless)
-			p.markDeterministicMarshalling(node, harmless)
+			p.markOrderedUses(node, harmless)
 			text := p.describeProblem(node)
 			position := p.positions.Position(node.Pos())
 

@@ -13,7 +13,11 @@ import (
 // These sort by the elements' own order. A comparison function could leave ties in the order of the map.
 var sortFunction = regexp.MustCompile(`^(slices\.Sort|sort\.(Strings|Ints))$`)
 
-var fatalFunction = matchWhole(fatalFunctions)
+var (
+	fatalFunction = matchWhole(fatalFunctions)
+	mapRange      = matchWhole(mapRangeMethod)
+	pureFunction  = matchWhole(`len|` + protobuf + `reflect/protoreflect\.MapKey\.\w+`)
+)
 
 // markHarmlessParts recognizes common code that is deterministic although a rule matches a part of it.
 func (p *program) markHarmlessParts(node ast.Node, harmless map[ast.Node]bool) {
@@ -29,10 +33,6 @@ func (p *program) markHarmlessParts(node ast.Node, harmless map[ast.Node]bool) {
 				harmless[text] = true // an address in it is removed before replicas could compare it
 			}
 		}
-	case *ast.FuncDecl:
-		if node.Recv == nil && node.Name.Name == "init" {
-			p.markFatalCalls(node, harmless)
-		}
 	case *ast.RangeStmt:
 		harmless[node] = harmless[node] || p.ignoresOrder(node)
 	case *ast.BlockStmt:
@@ -42,17 +42,13 @@ func (p *program) markHarmlessParts(node ast.Node, harmless map[ast.Node]bool) {
 	}
 }
 
-// markFatalCalls accepts log.Fatal while the plugin loads, which fails before any cluster runs it. A function literal
-// may be a handler, and run later.
-func (p *program) markFatalCalls(init *ast.FuncDecl, harmless map[ast.Node]bool) {
-	ast.Inspect(init, func(node ast.Node) bool {
-		if call, ok := node.(*ast.CallExpr); ok && fatalFunction.MatchString(p.calleeName(call)) {
-			harmless[callee(call)] = true
+// markFatalCalls accepts log.Fatal while the plugin loads, which fails before any cluster runs it.
+func (p *program) markFatalCalls(declaration ast.Node, harmless map[ast.Node]bool) {
+	for name := range directCallees(declaration) {
+		if fatalFunction.MatchString(p.qualifiedName(name)) {
+			harmless[name] = true
 		}
-
-		_, isLiteral := node.(*ast.FuncLit)
-		return !isLiteral
-	})
+	}
 }
 
 // callee returns the name of the function that the expression calls, or nil.
@@ -103,7 +99,9 @@ func (p *program) isIndependent(expression, target ast.Expr) bool {
 		if part, ok := node.(ast.Expr); ok && isSame(part, target) {
 			return false
 		}
-		if call, ok := node.(*ast.CallExpr); ok && !p.info.Types[call.Fun].IsType() && p.calleeName(call) != "len" {
+
+		call, isCall := node.(*ast.CallExpr)
+		if isCall && !p.info.Types[call.Fun].IsType() && !pureFunction.MatchString(p.calleeName(call)) {
 			return false
 		}
 	}
@@ -120,7 +118,7 @@ func (p *program) ignoresOrder(loop *ast.RangeStmt) bool {
 		return true
 	}
 
-	assignment := onlyAssignment(loop)
+	assignment := onlyAssignment(loop.Body.List)
 	if assignment == nil {
 		return false
 	}
@@ -132,30 +130,54 @@ func (p *program) ignoresOrder(loop *ast.RangeStmt) bool {
 	return assignment.Tok == token.ADD_ASSIGN && p.isInteger(target) && p.isIndependent(value, target)
 }
 
-// onlyAssignment returns the loop's body if that is a single assignment, and otherwise nil.
-func onlyAssignment(loop *ast.RangeStmt) *ast.AssignStmt {
-	if len(loop.Body.List) != 1 {
+// onlyAssignment returns a loop's body if that is a single assignment, and otherwise nil.
+func onlyAssignment(body []ast.Stmt) *ast.AssignStmt {
+	if len(body) != 1 {
 		return nil
 	}
 
-	assignment, ok := loop.Body.List[0].(*ast.AssignStmt)
+	assignment, ok := body[0].(*ast.AssignStmt)
 	if !ok || len(assignment.Lhs) != 1 {
 		return nil
 	}
 	return assignment
 }
 
+// loopOf returns the part of a loop that a rule reports, and the loop's body. A call of protoreflect.Map.Range counts
+// as a loop if its function ends with `return true`. Any other statement gives nil.
+func (p *program) loopOf(statement ast.Stmt) (ast.Node, []ast.Stmt) {
+	if loop, ok := statement.(*ast.RangeStmt); ok {
+		return loop, loop.Body.List
+	}
+
+	call, ok := statement.(*ast.ExprStmt)
+	if !ok || !mapRange.MatchString(p.calleeName(call.X)) {
+		return nil, nil
+	}
+	visit, ok := call.X.(*ast.CallExpr).Args[0].(*ast.FuncLit)
+	if !ok {
+		return nil, nil
+	}
+
+	body := visit.Body.List
+	last, ok := body[len(body)-1].(*ast.ReturnStmt)
+	if !ok || len(last.Results) != 1 || types.ExprString(last.Results[0]) != "true" {
+		return nil, nil
+	}
+	return callee(call.X), body[:len(body)-1]
+}
+
 // markSortedLoops recognizes a loop that only appends to a slice, which the next statement sorts.
 func (p *program) markSortedLoops(statements []ast.Stmt, harmless map[ast.Node]bool) {
 	for i := 0; i+1 < len(statements); i++ {
-		loop, isLoop := statements[i].(*ast.RangeStmt)
+		loop, body := p.loopOf(statements[i])
 		next, isExpression := statements[i+1].(*ast.ExprStmt)
-		if !isLoop || !isExpression || !sortFunction.MatchString(p.calleeName(next.X)) {
+		if loop == nil || !isExpression || !sortFunction.MatchString(p.calleeName(next.X)) {
 			continue
 		}
 
 		sorted := next.X.(*ast.CallExpr).Args[0]
-		assignment := onlyAssignment(loop)
+		assignment := onlyAssignment(body)
 		if assignment == nil || !isSame(assignment.Lhs[0], sorted) || p.calleeName(assignment.Rhs[0]) != "append" {
 			continue
 		}

@@ -1,64 +1,120 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// This file recognizes the proto.MarshalOptions that have Deterministic. The rules report every other use of them.
+// This file recognizes the proto.MarshalOptions that have Deterministic, and the protorange.Options that have Stable.
+// The rules report every other use of them.
 
 package main
 
 import (
 	"go/ast"
 	"go/constant"
+	"go/token"
 	"go/types"
+	"slices"
 )
 
 const (
 	marshalMethods   = protobuf + `proto\.MarshalOptions\.Marshal\w*`
 	marshalFunctions = protobuf + `types/known/anypb\.MarshalFrom` // whose last argument is the options
+	traversalMethods = protobuf + `reflect/protorange\.Options\.Range`
 )
 
-var marshalMethod, marshalFunction = matchWhole(marshalMethods), matchWhole(marshalFunctions)
+var (
+	marshalMethod   = matchWhole(marshalMethods)
+	marshalFunction = matchWhole(marshalFunctions)
+	traversalMethod = matchWhole(traversalMethods)
+)
 
-// markDeterministicMarshalling marks the function's name, if the node uses one with the option Deterministic.
-func (p *program) markDeterministicMarshalling(node ast.Node, harmless map[ast.Node]bool) {
+// markOrderedUses marks the function's name, if the node uses one with the option that fixes its order.
+func (p *program) markOrderedUses(node ast.Node, harmless map[ast.Node]bool) {
 	switch node := node.(type) {
 	case *ast.SelectorExpr:
-		if marshalMethod.MatchString(p.qualifiedName(node.Sel)) {
-			harmless[node.Sel] = p.isDeterministic(node.X)
+		if name := p.qualifiedName(node.Sel); marshalMethod.MatchString(name) {
+			harmless[node.Sel] = p.hasOption(node.X, "Deterministic", nil)
+		} else if traversalMethod.MatchString(name) {
+			harmless[node.Sel] = p.hasOption(node.X, "Stable", nil)
 		}
 	case *ast.CallExpr:
 		if marshalFunction.MatchString(p.calleeName(node)) {
-			harmless[callee(node)] = p.isDeterministic(node.Args[len(node.Args)-1])
+			harmless[callee(node)] = p.hasOption(node.Args[len(node.Args)-1], "Deterministic", nil)
 		}
 	}
 }
 
-// isDeterministic recognizes a literal with the option, and a variable or a field that gets the option anywhere.
-func (p *program) isDeterministic(options ast.Expr) bool {
-	if hasDeterministicLiteral(options, &p.info) {
-		return true
+// hasOption follows variables, fields and the module's functions to the place that sets the option. The path has those
+// that are being followed already.
+func (p *program) hasOption(options ast.Expr, option string, path []types.Object) bool {
+	switch options := ast.Unparen(options).(type) {
+	case *ast.UnaryExpr:
+		return options.Op == token.AND && p.hasOption(options.X, option, path)
+	case *ast.CompositeLit:
+		return p.literalHasOption(options, option)
+	case *ast.CallExpr:
+		function := p.objectOf(options.Fun)
+		return function != nil && !slices.Contains(path, function) &&
+			p.resultHasOption(function, option, append(path, function))
 	}
 
-	variable := p.variableOf(options)
-	for _, file := range p.files {
-		for node := range ast.Preorder(file) {
-			for target, value := range assignments(node) {
-				if variable != nil && p.makesDeterministic(variable, target, value) {
-					return true
-				}
-			}
+	variable := p.objectOf(options)
+	return variable != nil && !slices.Contains(path, variable) &&
+		p.variableHasOption(variable, option, append(path, variable))
+}
+
+func (p *program) literalHasOption(literal *ast.CompositeLit, option string) bool {
+	for _, element := range literal.Elts {
+		if pair, ok := element.(*ast.KeyValueExpr); ok && types.ExprString(pair.Key) == option {
+			return !isFalse(pair.Value, &p.info)
 		}
 	}
 	return false
 }
 
-func (p *program) makesDeterministic(variable types.Object, target, value ast.Expr) bool {
-	if field, ok := target.(*ast.SelectorExpr); ok && field.Sel.Name == "Deterministic" {
-		return p.variableOf(field.X) == variable && !isFalse(value, &p.info)
+// resultHasOption requires the option in every return statement.
+func (p *program) resultHasOption(function types.Object, option string, path []types.Object) bool {
+	var returns, returnsWithOption int
+	for _, file := range p.files {
+		for _, declaration := range file.Decls {
+			if declared, ok := declaration.(*ast.FuncDecl); !ok || p.info.Defs[declared.Name] != function {
+				continue
+			}
+
+			inspectOutsideLiterals(declaration, func(node ast.Node) {
+				if statement, ok := node.(*ast.ReturnStmt); ok {
+					returns++
+					if len(statement.Results) == 1 && p.hasOption(statement.Results[0], option, path) {
+						returnsWithOption++
+					}
+				}
+			})
+		}
 	}
-	return p.variableOf(target) == variable && hasDeterministicLiteral(value, &p.info)
+	return returns > 0 && returnsWithOption == returns
 }
 
-// variableOf returns the variable or the field that the expression names, or nil.
-func (p *program) variableOf(expression ast.Expr) types.Object {
+// variableHasOption recognizes a variable or a field that gets the option anywhere, and has it turned off nowhere.
+func (p *program) variableHasOption(variable types.Object, option string, path []types.Object) bool {
+	isSet := false
+	for _, file := range p.files {
+		for node := range ast.Preorder(file) {
+			for target, value := range assignments(node) {
+				field, isField := target.(*ast.SelectorExpr)
+				switch {
+				case isField && field.Sel.Name == option && p.objectOf(field.X) == variable:
+					if isFalse(value, &p.info) {
+						return false
+					}
+					isSet = true
+				case p.objectOf(target) == variable:
+					isSet = isSet || p.hasOption(value, option, path)
+				}
+			}
+		}
+	}
+	return isSet
+}
+
+// objectOf returns the variable, field or function that the expression names, or nil.
+func (p *program) objectOf(expression ast.Expr) types.Object {
 	switch expression := ast.Unparen(expression).(type) {
 	case *ast.Ident:
 		return p.info.ObjectOf(expression)
@@ -91,25 +147,6 @@ func assignments(node ast.Node) map[ast.Expr]ast.Expr {
 		pairs[target] = values[i]
 	}
 	return pairs
-}
-
-func hasDeterministicLiteral(options ast.Expr, info *types.Info) bool {
-	options = ast.Unparen(options)
-	if address, ok := options.(*ast.UnaryExpr); ok {
-		options = address.X
-	}
-
-	literal, ok := options.(*ast.CompositeLit)
-	if !ok {
-		return false
-	}
-
-	for _, element := range literal.Elts {
-		if pair, ok := element.(*ast.KeyValueExpr); ok && types.ExprString(pair.Key) == "Deterministic" {
-			return !isFalse(pair.Value, info)
-		}
-	}
-	return false
 }
 
 func isFalse(expression ast.Expr, info *types.Info) bool {

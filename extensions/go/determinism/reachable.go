@@ -56,6 +56,56 @@ func (p *program) reachable() []ast.Node {
 	return found
 }
 
+// runOnlyWhileLoading returns the declarations that no handler can run: init functions, the initializers of variables,
+// and the functions that only those call. A function that is used as a value may run at any time, and so may a method.
+func (p *program) runOnlyWhileLoading(reachable []ast.Node) map[ast.Node]bool {
+	loading := map[ast.Node]bool{}
+	functions := map[types.Object]ast.Node{}
+	for _, declaration := range reachable {
+		switch declaration := declaration.(type) {
+		case *ast.ValueSpec:
+			loading[declaration] = true
+		case *ast.FuncDecl:
+			if declaration.Recv == nil {
+				loading[declaration] = true
+				functions[p.info.Defs[declaration.Name]] = declaration
+			}
+		}
+	}
+
+	for before := 0; before != len(loading); {
+		before = len(loading)
+		for _, declaration := range reachable {
+			called := directCallees(declaration)
+			for node := range ast.Preorder(declaration) {
+				if name, ok := node.(*ast.Ident); ok && !(loading[declaration] && called[name]) {
+					delete(loading, functions[p.info.Uses[name]])
+				}
+			}
+		}
+	}
+	return loading
+}
+
+// directCallees returns the names that the declaration calls outside its function literals, which may be handlers.
+func directCallees(declaration ast.Node) map[*ast.Ident]bool {
+	called := map[*ast.Ident]bool{}
+	inspectOutsideLiterals(declaration, func(node ast.Node) {
+		if call, ok := node.(*ast.CallExpr); ok {
+			called[callee(call)] = true
+		}
+	})
+	return called
+}
+
+func inspectOutsideLiterals(root ast.Node, visit func(ast.Node)) {
+	ast.Inspect(root, func(node ast.Node) bool {
+		visit(node)
+		_, isLiteral := node.(*ast.FuncLit)
+		return !isLiteral
+	})
+}
+
 // owner returns the type of a method, and any other object itself.
 func owner(object types.Object) types.Object {
 	function, ok := object.(*types.Func)

@@ -24,6 +24,7 @@ const (
 	mapOrderProblem  = "visits a map in random order; use slices.Sorted(maps.Keys(m))"
 	schedulerProblem = "depends on the scheduler; do the work in the handler, or add a job"
 	fatalFunctions   = `log\.(Logger\.)?Fatal\w*`
+	mapRangeMethod   = protobuf + `reflect/protoreflect\.Map\.Range`
 )
 
 // The first rule that matches applies. An empty problem makes an exception from the later rules.
@@ -46,7 +47,7 @@ var rules = []rule{
 		`crypto/(ecdsa\.Sign(ASN1)?|rsa\.(Encrypt\w+|SignPSS)|cipher\.NewGCMWithRandomNonce|hpke\.(Seal|NewSender))`,
 		"draws random numbers, which differ on each replica; let the client or a job's worker do that"),
 
-	newRule(fatalFunctions+`|os\.Exit`, "ends the process on every replica; return an error"),
+	newRule(fatalFunctions+`|os\.Exit`, "ends the process on every replica; return an error, or panic"),
 	newRule(`os\.(Err\w+|Is\w+|Expand|Stdout|Stderr|File\.Write\w*|\w+Error\.\w+)|syscall\.Errno\.\w+`, ""),
 	newRule(`(os|os/exec|os/signal|os/user|syscall|golang.org/x/sys/unix)\..*|`+
 		`io/ioutil\.(ReadFile|WriteFile|ReadDir|Temp\w+)|path/filepath\.(Abs|EvalSymlinks|Glob|Walk\w*)|`+
@@ -60,15 +61,20 @@ var rules = []rule{
 	newRule(`sync\.WaitGroup\.Go|golang.org/x/sync/errgroup\.Group\.\w*Go`, schedulerProblem),
 	newRule(`(golang.org/x/exp/)?maps\.(All|Keys|Values)|reflect\.Value\.Map(Keys|Range)|sync\.Map\.Range`,
 		mapOrderProblem),
-	newRule(protobuf+`(reflect/protoreflect\.Map\.Range|types/dynamicpb\.Message\.Range|proto\.RangeExtensions|`+
-		`reflect/protorange\.Range|reflect/protoregistry\.(Files|Types)\.Range\w+)`,
-		"visits a map in random order; collect the keys, and sort them"),
+	newRule(mapRangeMethod,
+		"visits a map in random order; let it only append each key to a slice, and call slices.Sort next"),
+	newRule(protobuf+`(types/dynamicpb\.Message\.Range|proto\.RangeExtensions|`+
+		`reflect/protoregistry\.(Files|Types)\.Range\w+)`,
+		"visits a map in random order; sort what it finds, and end the line with //lockstep:allow REASON"),
+	newRule(protobuf+`reflect/protorange\.Range|`+traversalMethods,
+		"visits fields and maps in random order; use protorange.Options, and set Stable in this function"),
 	newRule(`encoding/gob\.Encoder\.Encode\w*`,
 		"writes maps in random order, and numbers types by their first use in the process; use protobuf or JSON"),
 
 	newRule(protobuf+`(proto\.Marshal|encoding/protodelim\.MarshalTo)`,
 		"writes map fields in random order; use lockstep.Marshal"),
-	newRule(marshalMethods+`|`+marshalFunctions, "writes map fields in random order; set the option Deterministic"),
+	newRule(marshalMethods+`|`+marshalFunctions,
+		"writes map fields in random order; set the option Deterministic in this function"),
 	newRule(protobuf+`(types/known/anypb\.(New|Any\.MarshalFrom)|ptypes\.MarshalAny)`,
 		"writes map fields in random order; use anypb.MarshalFrom with the option Deterministic"),
 

@@ -23,6 +23,18 @@ type logClock struct{}
 
 func (logClock) Now() time.Time { return time.Unix(0, 0) }
 
+var epoch = parseTime("2000-01-01")
+
+func parseTime(text string) time.Time { return must(time.Parse(time.DateOnly, text)) }
+
+// This runs only while the plugin loads.
+func must[T any](value T, err error) T {
+	if err != nil {
+		log.Fatal(err)
+	}
+	return value
+}
+
 // A plugin never runs main.
 func main() { use(os.Args, time.Now()) }
 

@@ -37,6 +37,15 @@ func init() {
 
 func use(...any) {}
 
+var isReady, handler = checkTwice(), func() { checkTwice() }
+
+func checkTwice() bool { return check() && check() }
+
+func check() bool {
+	log.Fatal("a handler gets here too") // want or panic
+	return false
+}
+
 func mistakes(x float64, done chan int, group *sync.Map) {
 	use(clock.Since)         // want time.Since
 	clock.Sleep(1)           // want use SetTimer

@@ -4,7 +4,10 @@
 package main
 
 import (
+	"slices"
+
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protorange"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/anypb"
 )
@@ -31,4 +34,54 @@ var _ = func(message proto.Message, entries protoreflect.Map, packed *anypb.Any)
 	assigned.Marshal(message)
 	codec.options.Marshal(message)
 	anypb.MarshalFrom(packed, message, stable)
+}
+
+func stableOptions() proto.MarshalOptions { return proto.MarshalOptions{Deterministic: true} }
+
+func sometimesStable(depth int) proto.MarshalOptions {
+	if depth > 0 {
+		return sometimesStable(depth - 1)
+	}
+	if depth < 0 {
+		return proto.MarshalOptions{}
+	}
+	return stable
+}
+
+var _ = func(message proto.Message, unknown, adjusted proto.MarshalOptions) {
+	copied, cleared := stable, stable
+	copied.AllowPartial = true
+	cleared.Deterministic = false
+	adjusted.Deterministic = true
+
+	unknown.Marshal(message)                                     // reported
+	cleared.Marshal(message)                                     // reported
+	sometimesStable(1).Marshal(message)                          // reported
+	protorange.Range(message.ProtoReflect(), nil)                // reported
+	protorange.Options{}.Range(message.ProtoReflect(), nil, nil) // reported
+
+	copied.Marshal(message)
+	adjusted.Marshal(message)
+	stableOptions().Marshal(message)
+	protorange.Options{Stable: true}.Range(message.ProtoReflect(), nil, nil)
+}
+
+var _ = func(entries protoreflect.Map) (sorted, truncated, unsorted []string) {
+	entries.Range(func(key protoreflect.MapKey, _ protoreflect.Value) bool {
+		sorted = append(sorted, key.String())
+		return true
+	})
+	slices.Sort(sorted)
+
+	entries.Range(func(key protoreflect.MapKey, _ protoreflect.Value) bool { // reported
+		truncated = append(truncated, key.String())
+		return len(truncated) < 10
+	})
+	slices.Sort(truncated)
+
+	entries.Range(func(key protoreflect.MapKey, _ protoreflect.Value) bool { // reported
+		unsorted = append(unsorted, key.String())
+		return true
+	})
+	return sorted, truncated, unsorted
 }
