@@ -54,6 +54,7 @@ func apply(tx *lockstep.Tx, command []byte) ([]byte, error) {
 	case "store":
 		tx.Store(first, &pb.User{Id: second, Scores: map[string]int32{"a": 1, "b": 2, "c": 3, "d": 4}})
 	case "fill":
+		tx.Allow(1_000_000)
 		for i := range number(first) {
 			users.Put(tx, fmt.Sprintf("u%06d", i), &pb.User{Age: int32(i)})
 		}

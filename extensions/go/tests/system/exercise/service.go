@@ -81,6 +81,7 @@ func errorOf(kind string) error {
 }
 
 func reset(tx *lockstep.Tx, _ *emptypb.Empty) (*emptypb.Empty, error) {
+	tx.Allow(1_000_000)
 	for id := range users.Scan(tx, lockstep.Range{}) {
 		users.Delete(tx, id)
 	}
