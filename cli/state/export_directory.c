@@ -10,6 +10,7 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <inttypes.h>
 #include <limits.h>
 #include <signal.h>
 #include <stdlib.h>
@@ -23,7 +24,7 @@ enum { FILE_STEM_BYTES_MAX = 200 };
 
 struct exported_table {
     char *name;
-    bool is_protobuf;
+    enum export_rows form;
     uint64_t expected_rows, rows;
     char file[NAME_MAX + 1]; /* "" = it has not been created */
 };
@@ -67,8 +68,8 @@ static int export_read_tables(struct directory_export *export, const struct row_
 
         char *name = strndup(summary.name.data, summary.name.size);
         if (name == nullptr) return export_fail_io(export, "write");
-        export->tables[export->table_count++] =
-            (struct exported_table){.name = name, .is_protobuf = summary.type.size > 0, .expected_rows = summary.rows};
+        export->tables[export->table_count++] = (struct exported_table){
+            .name = name, .form = export_rows_of_type(summary.type), .expected_rows = summary.rows};
     }
     return EXIT_OK;
 }
@@ -132,7 +133,7 @@ static int export_create_file(const struct directory_export *export, struct expo
 static void export_select_table(struct directory_export *export, const struct exported_table *table)
 {
     export->listing.table = slice_of(table->name);
-    tables_begin_pages(&export->pages, &export->listing, table->is_protobuf, table->expected_rows);
+    tables_begin_pages(&export->pages, &export->listing, table->form, table->expected_rows);
 }
 
 static int export_write_table(struct directory_export *export, struct exported_table *table)
@@ -183,14 +184,25 @@ static bool export_directory_is_empty(const char *path)
     return is_empty;
 }
 
+/* Give the directory the mode that mkdir() would, instead of the private one of mkdtemp(). */
+static int export_follow_umask(const struct directory_export *export, mode_t created)
+{
+    const mode_t mask = umask(0);
+    (void)umask(mask);
+
+    const mode_t mode = (ACCESSPERMS & ~mask) | (created & S_ISGID);
+    return fchmod(export->partial_fd, mode) == 0 ? EXIT_OK : export_fail_io(export, "create");
+}
+
 /* Find out before the work whether the rename will succeed. It can replace an empty directory, but no mount point. */
 static int export_check_target(const struct directory_export *export)
 {
     struct stat target;
     struct stat partial;
     struct stat current;
-    if (lstat(export->path, &target) != 0) return errno == ENOENT ? EXIT_OK : export_fail_io(export, "create");
     if (fstat(export->partial_fd, &partial) != 0) return export_fail_io(export, "create");
+    if (lstat(export->path, &target) != 0)
+        return errno == ENOENT ? export_follow_umask(export, partial.st_mode) : export_fail_io(export, "create");
 
     const bool is_current =
         stat(".", &current) == 0 && current.st_dev == target.st_dev && current.st_ino == target.st_ino;
@@ -253,6 +265,10 @@ static void export_print_summary(const struct directory_export *export)
     const struct cli *cli = export->client->cli;
     uint64_t rows = 0;
 
+    const bool has_position = export->pages.next_position != 0;
+    char position[sizeof "18446744073709551615"] = "null";
+    if (has_position) (void)snprintf(position, sizeof position, "%" PRIu64, export->pages.next_position - 1);
+
     if (!cli->json) printf("%13s  %s\n", "ROWS", "FILE");
     for (size_t i = 0; i < export->table_count; i++) {
         const struct exported_table *table = &export->tables[i];
@@ -260,7 +276,8 @@ static void export_print_summary(const struct directory_export *export)
 
         if (cli->json) {
             output_print(OUTPUT(ExportedTable, .table = output_slice(slice_of(table->name)), .rows = table->rows,
-                                .file = output_slice(slice_of(table->file)), .position = export->pages.position));
+                                .file = output_slice(slice_of(table->file)),
+                                .position = output_json(slice_of(position))));
         } else {
             printf("%13s  %s/", show_count(table->rows), export->path);
             show_reply(stdout, true, (const uint8_t *)table->file, strlen(table->file));

@@ -8,6 +8,12 @@
 
 enum { UNICODE_ESCAPE_BYTES = sizeof "\\uffff" - 1 };
 
+enum export_rows export_rows_of_type(struct slice type)
+{
+    if (slice_is(type, "google.protobuf.Struct") || slice_is(type, "google.protobuf.Value")) return EXPORT_STRUCTS;
+    return type.size > 0 ? EXPORT_MESSAGES : EXPORT_OWN_JSON;
+}
+
 static void line_append(struct buffer *to, struct slice text)
 {
     (void)buffer_append(to, text.data, text.size);
@@ -49,22 +55,15 @@ static void line_write_id(struct export_lines *lines, struct slice id, struct bu
     }
 
     /* In a table of tuples, an id that is printable by chance is a tuple, too. */
-    if (lines->is_flat && lines->has_tuples && key_text_decodes(id)) {
-        line_append(to, slice_of(",\"@key\":"));
-        key_text_write_json(id, to);
+    if (!lines->is_flat || !lines->has_tuples || !key_text_decodes(id)) return;
+
+    for (unsigned number = 1; id.size > 0; number++) {
+        (void)buffer_print(to, ",\"@key%u\":", number);
+        key_text_write_column(&id, to);
     }
 }
 
 /* --- the row --- */
-
-/* Whether `rest` begins with a name that line_write_id() uses, or with such a name after further at signs. */
-static bool line_sees_id_name(struct slice rest)
-{
-    if (!slice_take(&rest, "\"@")) return false;
-
-    while (slice_take(&rest, "@")) continue;
-    return slice_take(&rest, "id\":") || slice_take(&rest, "id_base64\":") || slice_take(&rest, "key\":");
-}
 
 /* Whether `rest` begins with the escape of a high surrogate, or else of a low one. */
 static bool line_sees_surrogate(struct slice rest, bool is_high)
@@ -117,7 +116,8 @@ static bool line_untag(struct slice *rest, struct buffer *to)
     return true;
 }
 
-/* Copy what follows the row's opening brace. A member that has the name of the id gets one more at sign. */
+/* Copy what follows the row's opening brace. The export's own names begin with one at sign, so a name of the
+ * row's that begins with one gets a second. */
 static void line_copy_members(const struct export_lines *lines, struct slice rest, struct buffer *to)
 {
     if (!line_has(rest, '@') && !line_has(rest, '$') && !line_has(rest, '\\')) {
@@ -125,29 +125,36 @@ static void line_copy_members(const struct export_lines *lines, struct slice res
         return;
     }
 
+    bool is_at_name = true;
     for (int depth = 0; rest.size > 0;) {
-        if (lines->is_flat && !lines->is_protobuf && line_untag(&rest, to)) continue;
+        if (lines->is_flat && lines->rows == EXPORT_OWN_JSON && line_untag(&rest, to)) continue;
 
-        const bool is_id_name = depth == 0 && line_sees_id_name(rest);
+        const bool doubles_sign =
+            is_at_name && lines->rows != EXPORT_MESSAGES && slice_take(&(struct slice){rest.data, rest.size}, "\"@");
         const char first = rest.data[0];
         line_append(to, line_take(&rest, 1));
 
-        if (is_id_name) line_append(to, slice_of("@"));
+        if (doubles_sign) line_append(to, slice_of("@"));
         if (first == '"') line_copy_string(lines, &rest, to);
-        if (first == '{') depth++;
-        if (first == '}') depth--;
+        if (first == '{' || first == '[') depth++;
+        if (first == '}' || first == ']') depth--;
+        is_at_name = depth == 0 && first == ',';
     }
 }
 
 void export_line_write(struct export_lines *lines, const struct pb_table_row *row, struct buffer *to)
 {
     struct slice members = row->row;
-    if (!lines->is_flat && !lines->is_protobuf) {
+    if (!lines->is_flat && lines->rows == EXPORT_OWN_JSON) {
         line_append(to, members);
         return;
     }
 
     line_write_id(lines, row->id, to);
+
+    /* A parser of messages would accept such a line, but not get the same message. */
+    if (lines->is_flat && lines->rows != EXPORT_OWN_JSON) line_append(to, slice_of(",\"@flat\":true"));
+
     (void)slice_take(&members, "{");
     if (!slice_is(members, "}")) line_append(to, slice_of(","));
     line_copy_members(lines, members, to);

@@ -6,11 +6,20 @@
 #include "base/buffer.h"
 #include "proto/api/pb.h"
 
+enum export_rows : uint8_t {
+    EXPORT_OWN_JSON, /* the author or a language's library prints them */
+    EXPORT_MESSAGES,
+    EXPORT_STRUCTS, /* messages whose names are data, like google.protobuf.Struct */
+};
+
+/* type  as in TableSummary */
+enum export_rows export_rows_of_type(struct slice type);
+
 /* The lines of one table. */
 struct export_lines {
-    bool is_flat;     /* they are for SQL engines, and not for loading them again */
-    bool is_protobuf; /* the runtime has printed the rows, and not the author or a language's library */
-    bool has_tuples;  /* an id so far was a tuple; begin with false */
+    enum export_rows rows;
+    bool is_flat;    /* they are for SQL engines, and not for loading them again */
+    bool has_tuples; /* an id so far was a tuple; begin with false */
 };
 
 /* Append the line without its line end.

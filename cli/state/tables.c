@@ -3,6 +3,7 @@
 #include "cli/state/tables.h"
 
 #include <errno.h>
+#include <inttypes.h>
 #include <string.h>
 #include <sys/param.h>
 #include <unistd.h>
@@ -87,12 +88,18 @@ static void tables_print_row(const struct cli *cli, struct slice table, const st
     }
 }
 
+static bool tables_row_has(const struct pb_table_row *row, const char *text)
+{
+    return memmem(row->row.data, row->row.size, text, strlen(text)) != NULL;
+}
+
 /* Returns false if memory has run out. */
 static bool tables_export_row(const struct cli *cli, struct row_pages *pages, const struct pb_table_row *row)
 {
-    static const char unknown[] = "\"@unknown\":";
-    if (pages->lines.is_protobuf && memmem(row->row.data, row->row.size, unknown, strlen(unknown)) != NULL)
-        pages->with_unknown++;
+    if (pages->lines.rows == EXPORT_MESSAGES) {
+        pages->with_unknown += tables_row_has(row, "\"@unknown\":");
+        pages->sparse += pages->lines.is_flat && tables_row_has(row, "\"@sparse\":");
+    }
 
     buffer_clear(&pages->line);
     export_line_write(&pages->lines, row, &pages->line);
@@ -126,7 +133,8 @@ static bool tables_selects(const struct row_listing *listing)
     return listing->index.size + listing->prefix.size > 0;
 }
 
-void tables_begin_pages(struct row_pages *pages, const struct row_listing *listing, bool is_protobuf, uint64_t total)
+void tables_begin_pages(struct row_pages *pages, const struct row_listing *listing, enum export_rows rows,
+                        uint64_t total)
 {
     if (pages->listing == NULL) {
         pages->queue.file = stdout;
@@ -134,16 +142,17 @@ void tables_begin_pages(struct row_pages *pages, const struct row_listing *listi
     }
 
     pages->listing = listing;
-    pages->request = (struct pb_list_rows_request){.table = listing->table,
-                                                   .reverse = listing->reverse,
-                                                   .pin = pages->request.pin,
-                                                   .prefix = listing->prefix,
-                                                   .index = listing->index,
-                                                   .from = listing->from,
-                                                   .below = listing->below,
-                                                   .flat = listing->is_flat,
-                                                   .reloadable = listing->exports && !listing->is_flat && is_protobuf};
-    pages->lines = (struct export_lines){.is_flat = listing->is_flat, .is_protobuf = is_protobuf};
+    pages->request =
+        (struct pb_list_rows_request){.table = listing->table,
+                                      .reverse = listing->reverse,
+                                      .pin = pages->request.pin,
+                                      .prefix = listing->prefix,
+                                      .index = listing->index,
+                                      .from = listing->from,
+                                      .below = listing->below,
+                                      .flat = listing->is_flat,
+                                      .reloadable = listing->exports && !listing->is_flat && rows != EXPORT_OWN_JSON};
+    pages->lines = (struct export_lines){.is_flat = listing->is_flat, .rows = rows};
     pages->total = tables_selects(listing) ? 0 : total;
     pages->count = 0;
 }
@@ -173,7 +182,8 @@ static int tables_check_page(const struct entity_client *client, const struct ro
     if (!is_pinned || client->result.index == pages->index) return EXIT_OK;
     return cli_fail(client->cli, EXIT_FAILED, "list", EXPORT_ADVICE,
                     "the export is incomplete, because the state has changed and the node has no copy of the earlier "
-                    "one: the leader has changed, or the export was suspended");
+                    "one: the leader has changed, the state machine was upgraded or restarted, or the export was "
+                    "suspended");
 }
 
 static int tables_read_pinning_page(struct entity_client *client, struct row_pages *pages)
@@ -181,7 +191,6 @@ static int tables_read_pinning_page(struct entity_client *client, struct row_pag
     pages->request.pin = (cli_wall_ns() ^ (uint64_t)getpid() << 40) | 1;
     const int rc = ENTITY_CALL(client, KIND_LIST_ROWS, NULL, &pages->request);
     pages->index = client->result.index;
-    pages->position = client->result.position;
     return rc;
 }
 
@@ -229,7 +238,7 @@ int tables_print_pages(struct entity_client *client, struct row_pages *pages)
         rc = tables_check_page(client, pages, rc);
         if (rc != EXIT_OK) return rc;
 
-        pages->is_from_old_plugin |= !page->knows_options;
+        if (page->next_position != 0) pages->next_position = page->next_position;
         for (struct pb_table_row row; !ferror(output) && pb_next(&page->rows, &row); pages->count++) {
             tables_take_row(cli, pages, &row);
             pages->request.after = listing->index.size > 0 ? page->next : row.id;
@@ -255,19 +264,6 @@ void tables_unpin(struct entity_client *client, const struct row_pages *pages)
     if (request.pin != 0 && client->result.error == 0) (void)ENTITY_CALL(client, KIND_LIST_ROWS, NULL, &request);
 }
 
-void tables_print_export_summary(const struct row_pages *pages, uint64_t count)
-{
-    fprintf(stderr, "%s row%s exported\n", show_count(count), count == 1 ? "" : "s");
-    if (pages->with_unknown > 0)
-        fprintf(stderr, "  %s of them with data that this version of the plugin cannot name, in \"@unknown\"\n",
-                show_count(pages->with_unknown));
-    if (pages->is_from_old_plugin)
-        fputs(
-            "  the plugin was built with lockstep 0.6.0 or older. If the rows are protobuf messages, the export lacks "
-            "their ids and unknown fields; " PB_LIST_ROWS_OLD_PLUGIN_ADVICE "\n",
-            stderr);
-}
-
 static void tables_print_no_rows(const struct row_listing *listing)
 {
     if (!tables_selects(listing))
@@ -278,6 +274,27 @@ static void tables_print_no_rows(const struct row_listing *listing)
         fputs("no row matches\n  a number does not match text; " KEY_TEXT_ADVICE "\n", stderr);
 }
 
+void tables_print_export_summary(const struct row_pages *pages, uint64_t count)
+{
+    fprintf(stderr, "%s row%s exported", show_count(count), count == 1 ? "" : "s");
+    if (pages->listing != NULL && pages->listing->is_flat && pages->next_position != 0)
+        fprintf(stderr, " at position %" PRIu64, pages->next_position - 1);
+    fputc('\n', stderr);
+
+    if (count == 0 && pages->listing != NULL && tables_selects(pages->listing)) tables_print_no_rows(pages->listing);
+    if (pages->sparse > 0)
+        fprintf(stderr, "  %s of them too large to include all default values, and marked with \"@sparse\"\n",
+                show_count(pages->sparse));
+    if (pages->with_unknown > 0)
+        fprintf(stderr, "  %s of them with data that this version of the plugin cannot name, in \"@unknown\"\n",
+                show_count(pages->with_unknown));
+    if (pages->is_from_old_plugin)
+        fputs(
+            "  the plugin was built with lockstep 0.6.0 or older. If the rows are protobuf messages, the export lacks "
+            "their ids and unknown fields; " PB_LIST_ROWS_OLD_PLUGIN_ADVICE "\n",
+            stderr);
+}
+
 int tables_list_rows(struct entity_client *client, const struct row_listing *listing)
 {
     const struct cli *cli = client->cli;
@@ -285,8 +302,8 @@ int tables_list_rows(struct entity_client *client, const struct row_listing *lis
     int rc = tables_find(client, listing->table, &table);
     if (rc != EXIT_OK) return rc;
 
-    struct row_pages pages = {0};
-    tables_begin_pages(&pages, listing, table.type.size > 0, table.rows);
+    struct row_pages pages = {.is_from_old_plugin = !client->response.list_tables_response.knows_options};
+    tables_begin_pages(&pages, listing, export_rows_of_type(table.type), table.rows);
     rc = tables_print_pages(client, &pages);
     bool is_read = output_is_read(false);
     tables_unpin(client, &pages);

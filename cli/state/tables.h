@@ -42,15 +42,17 @@ struct row_pages {
     FILE *file; /* gets the rows of a flat export */
 
     /* Of all tables. */
-    uint64_t index, position; /* of the state that a pinned export shows */
-    uint64_t failed, with_unknown;
+    uint64_t index;         /* of the state that a pinned export shows */
+    uint64_t next_position; /* of the first command after that state; 0 = unknown */
+    uint64_t failed, with_unknown, sparse;
     bool is_from_old_plugin;
     struct output_queue queue;
     struct buffer line;
 };
 
 /* Go to the start of a table, and keep the pin. total: its number of rows; 0 = unknown. */
-void tables_begin_pages(struct row_pages *pages, const struct row_listing *listing, bool is_protobuf, uint64_t total);
+void tables_begin_pages(struct row_pages *pages, const struct row_listing *listing, enum export_rows rows,
+                        uint64_t total);
 void tables_close_pages(struct row_pages *pages);
 
 /* Let the node copy its state, from which all further pages come. */
@@ -60,6 +62,8 @@ void tables_unpin(struct entity_client *client, const struct row_pages *pages);
 
 /* Print the table's rows. This also returns EXIT_OK after a failed write or a blocked signal, so check for those. */
 int tables_print_pages(struct entity_client *client, struct row_pages *pages);
+
+/* count: the rows of all tables. */
 void tables_print_export_summary(const struct row_pages *pages, uint64_t count);
 
 #endif

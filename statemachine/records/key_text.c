@@ -94,30 +94,51 @@ static void key_write_string(struct slice text, struct buffer *to)
     (void)buffer_append(to, "\"", 1);
 }
 
-static void key_write_parts(struct slice key, const char *opening, const char *closing, struct buffer *to)
+static void key_write_part(struct slice part, struct buffer *to)
 {
-    for (const char *before = opening; key.size > 0; before = ",") {
-        const size_t bytes = key_part_bytes(key);
-        lk_assert(bytes > 0);
+    lk_assert(part.size > 0);
+    if (part.data[0] == 's')
+        key_write_string((struct slice){part.data + 1, part.size - 2}, to);
+    else
+        key_write_number((const uint8_t *)part.data, to);
+}
 
-        (void)buffer_append(to, before, strlen(before));
-        if (key.data[0] == 's')
-            key_write_string((struct slice){key.data + 1, bytes - 2}, to);
-        else
-            key_write_number((const uint8_t *)key.data, to);
-        key = key_skip(key, bytes);
-    }
-    (void)buffer_append(to, closing, strlen(closing));
+static struct slice key_take_part(struct slice *rest)
+{
+    const struct slice part = {rest->data, key_part_bytes(*rest)};
+    *rest = key_skip(*rest, part.size);
+    return part;
 }
 
 void key_text_write(struct slice key, struct buffer *to)
 {
-    key_write_parts(key, KEY_TEXT_OPENING, ")", to);
+    for (const char *before = KEY_TEXT_OPENING; key.size > 0; before = ",") {
+        (void)buffer_append(to, before, strlen(before));
+        key_write_part(key_take_part(&key), to);
+    }
+    (void)buffer_append(to, ")", 1);
 }
 
-void key_text_write_json(struct slice key, struct buffer *to)
+/* DuckDB rejects the escape of a byte that is not UTF-8, and SQLite ends a string at a zero byte. A text that looks like
+ * the hexadecimal form also gets that form, so that different parts stay different. */
+static bool key_part_needs_hex(struct slice part)
 {
-    key_write_parts(key, "[", "]", to);
+    return part.data[0] == 's' && (!text_is_utf8((const uint8_t *)part.data + 1, part.size - 2) ||
+                                   memchr(part.data, 1, part.size) != nullptr || slice_take(&part, "s\\x"));
+}
+
+void key_text_write_column(struct slice *rest, struct buffer *to)
+{
+    const struct slice part = key_take_part(rest);
+    if (!key_part_needs_hex(part)) {
+        key_write_part(part, to);
+        return;
+    }
+
+    (void)buffer_print(to, "\"\\\\x");
+    for (const uint8_t *at = (const uint8_t *)part.data + 1; *at != 0; at += *at == 1 ? 2 : 1)
+        (void)buffer_print(to, "%02x", *at == 1 ? at[1] - 1U : *at);
+    (void)buffer_append(to, "\"", 1);
 }
 
 /* --- reading --- */

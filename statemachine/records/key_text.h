@@ -20,10 +20,13 @@ bool key_text_decodes(struct slice key);
 /* Whether an id is shown as a tuple. A word such as "nathaniel" also decodes as a number, but stays text. */
 bool key_text_is_tuple(struct slice id);
 
-/* Append a key that decodes, as \(7,"ada") or as the JSON [7,"ada"]. Strings have the escapes of JSON in both. A byte that
- * is not UTF-8 becomes \udc80 to \udcff, as in a row. */
+/* Append a key that decodes, as \(7,"ada"). Strings have the escapes of JSON. A byte that is not UTF-8 becomes
+ * \udc80 to \udcff, as in a row. */
 void key_text_write(struct slice key, struct buffer *to);
-void key_text_write_json(struct slice key, struct buffer *to);
+
+/* Take the first part of a key that decodes, and append it as a JSON value for SQL engines. A binary part becomes a
+ * string of \x and hexadecimal digits. */
+void key_text_write_column(struct slice *rest, struct buffer *to);
 
 /* Read the key of an index. Returns false if the text is malformed, or the key too long. */
 bool key_text_read(struct slice text, struct lockstep_key *ret);

@@ -74,6 +74,18 @@ static void rows_response_check(struct query_run *query, struct slice request_by
     query->reply_bytes = (size_t)(pb_write((char *)reply, &error) - (char *)reply);
 }
 
+/* Tell an export to a directory where the feed continues. As for a ShowResponse, the runtime does not know that. */
+static void rows_response_add_position(struct query_run *query, struct slice request_bytes, log_position last)
+{
+    char *reply = (char *)query->answer + sizeof(struct answer_record);
+    const struct pb_list_rows_response part = {.next_position = last + 1};
+    struct pb_list_rows_request request;
+    if (!pb_read(request_bytes, &request) || request.pin == 0 || !request.flat) return;
+
+    if (query->reply_bytes + pb_bytes(&part) <= LOCKSTEP_REPLY_BYTES_MAX)
+        query->reply_bytes = (size_t)(pb_write(reply + query->reply_bytes, &part) - reply);
+}
+
 /* Run a query. The state machine's reply is written directly to its place in the queue. */
 static void run_query(struct runner *runner, const struct query_record *record, const uint8_t *bytes, size_t count,
                       uint8_t *place, struct reply *ret)
@@ -105,9 +117,12 @@ static void run_query(struct runner *runner, const struct query_record *record, 
 
     if (record->kind == KIND_LIST_ROWS && query->code == 0) rows_response_check(query, slice_of_bytes(bytes, count));
 
+    ret->position = runner->base.index != 0 ? runner->base.next_position - 1 : 0;
+    if (record->kind == KIND_LIST_ROWS && query->code == 0)
+        rows_response_add_position(query, slice_of_bytes(bytes, count), ret->position);
+
     ret->error = 0;
     ret->code = query->code;
-    ret->position = runner->base.index != 0 ? runner->base.next_position - 1 : 0;
     ret->body = place + sizeof(struct answer_record);
     ret->body_bytes = query->reply_bytes;
     runner_profile_answer(runner, (uint32_t)record->kind, ret->code, slice_of_bytes(ret->body, ret->body_bytes));

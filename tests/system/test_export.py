@@ -133,6 +133,9 @@ class Store(StoreCase):
         self.assertEqual(self.listed(*by_customer, "--from", '["bob",4]', "--below", '["bob", 10]'), bobs[1:3])
         self.assertEqual(self.listed(*by_customer, "--equal", '"7"', "--count", 1), ["order/o2"])
         self.assertIn("no row matches\n  a number does not", self.lockstep("list", *by_customer, "--equal", 7))
+        for export in (["--export"], ["--export", "--out", f"{self.directory}/none"]):
+            self.assertIn("no row matches\n  a number", self.lockstep("list", *by_customer, "--equal", 7, *export))
+        self.assertEqual(self.listed(*by_customer, "--equal", "bob", "--below", '["bob",7]'), bobs[:2])
         self.assertEqual(len(self.export(*by_customer, "--equal", "bob")["order.jsonl"]), len(bobs))
 
         from_http = self.listed_over_http(table="order", index="customer", equal="bob")
@@ -142,6 +145,8 @@ class Store(StoreCase):
 
         for words, code, reason in (
             ("order --by colour", 5, "has no index `colour`"),
+            ("order --by customer --equal ada --from 2000", 5, "must begin with the parts of `equal`"),
+            ("order --by customer --equal ada --below 2000", 5, "must begin with the parts of `equal`"),
             ("order --equal ada", 2, "needs --by"),
             ("order/o --by customer", 2, "without a prefix"),
             ("order --by customer --equal [1,", 2, "is not a key"),
@@ -201,11 +206,46 @@ class Store(StoreCase):
             database.executemany("INSERT INTO o VALUES(?)", zip(files["order.jsonl"]))
             answer = database.execute(
                 """SELECT sum(row->>'status' = 'OPEN'), max(row->>'cents'), count(DISTINCT row->>'$."@id"'),
-                          max(row->>'placed') FROM o"""
+                          max(row->>'placed'), sum(row->>'placed' < '1970-01-01 00:00:01') FROM o"""
             ).fetchone()
-        self.assertEqual(answer, ((count + 1) // 2, count - 1, count, "1970-01-01T00:00:00.999000000Z"))
-        self.assertEqual(json.loads(files["line.jsonl"][0])["@key"], ["7", 2])
+        self.assertEqual(answer, ((count + 1) // 2, count - 1, count, "1970-01-01 00:00:00.999000000Z", count))
+        self.assertIn('"@key1":"7","@key2":2,', files["line.jsonl"][0])
         self.wait(lambda: not readers_of(self.node))
+
+    def test_the_feed_continues_an_export_from_its_position(self):
+        directory = pathlib.Path(self.directory, "first")
+        position = self.json("list", "line", "--export", "--out", directory)["position"]
+        summary = self.lockstep("list", "refund", "--export", "--out", f"{self.directory}/second")
+        self.assertGreaterEqual(int(re.search(r"0 rows exported at position (\d+)", summary)[1]), position)
+        cluster_id = self.json("status")["cluster"]["id"]
+        self.fill(ORDERS, 2)
+        self.fill(ORDERS + 2, 1)
+
+        # The export's own position has a change that it shows, and the next ones have all that it lacks.
+        def watched(start, count):
+            words = ("watch", ".row/line", "--from", start, "--cluster-id", cluster_id, "--count", count, "-o", "json")
+            changes = [json.loads(line)["change"] for line in self.lockstep(*words).splitlines()]
+            return [change.get("id_base64") or encoded(change["id"].encode()) for change in changes]
+
+        def ids_of(lines):
+            return [json.loads(line)["@id_base64"] for line in lines]
+
+        first = ids_of((directory / "line.jsonl").read_text().splitlines())
+        self.assertIn(*watched(position, 1), first)
+        self.assertEqual(sorted(first + watched(position + 1, 3)), sorted(ids_of(self.export("line")["line.jsonl"])))
+
+    def test_a_row_is_exported_and_shown_even_if_its_defaults_exceed_a_reply(self):
+        row = {"id": encoded(b"wide"), "unknown": encoded(b"\x2a\x00" * 180_000)}
+        pathlib.Path(self.directory, "wide.json").write_text(json.dumps({"rows": [row]}))
+        self.shell_in_directory("lockstep call ImportOrders - <wide.json")
+
+        summary = self.shell_in_directory("lockstep list order/wide --export --out tables")
+        self.assertIn("1 of them too large to include all default values", summary)
+        exported = json.loads(pathlib.Path(self.directory, "tables/order.jsonl").read_text())
+        self.assertEqual((exported["status"], len(exported["lines"]), exported["@sparse"]), ("OPEN", 180_000, True))
+
+        shown = json.loads(self.node.get("/v1/state/rows?table=order&id=wide&flat=true")[1])
+        self.assertEqual(shown["rows"][0]["row"]["lines"], exported["lines"])
 
     def test_an_import_restores_every_byte_of_a_purged_customer(self):
         for name, fields in ODD_FIELDS.items():
@@ -242,28 +282,49 @@ class Store(StoreCase):
         self.assertEqual(self.json("show", "order/old")["row"], {"id": "old", "cents": "5"})
         self.assertEqual(self.json("show", "order/o1")["row"]["cents"], "1")
 
+        own_names = {"@id": "x", "@@id": ["a", "@b"], "@bytes": "AA==", "@flat": {"@id": 1}}
+        self.call("Refund", **own_names)
+        request = self.shell_in_directory("lockstep list refund --export 2>/dev/null | jq -s -f import.jq")
+        self.assertEqual(json.loads(request)["rows"], [{"id": encoded(b"r"), "order": own_names, "unknown": None}])
+
+        self.export("order/o1")
+        self.assertIn("cannot be imported", self.shell_in_directory("! jq -s -f import.jq tables/order.jsonl"))
+
 
 class DuckDb(StoreCase):
     def test_the_query_of_the_guide_and_columns_with_odd_values(self):
         programs = conda.program("duckdb").parent
         self.follow(*guide_blocks("Asking questions with SQL", "console"), programs=programs)
 
-        # These rows come after those that DuckDB would sample.
+        # These rows come after those from which DuckDB would guess the types.
         self.fill(ORDERS, 30_000)
         for name, fields in ODD_FIELDS.items():
             self.put(b"z" + name.encode(), fields, cents=2**63 - 1, status=7)
         for name, weight in {b"z\xff": "NaN", b"z\0": "-Infinity", b"zz": 10, b"zzz": 9}.items():
             self.put(name, weight=weight, status=1)
+        self.put(b"sacme\0s\x55\xff\1\1\0", labels={"env": "10-11-12", "Env": "b"})
+        for hour in range(24):
+            self.put(b"t%d" % hour, status=1, placed=f"2026-09-22T{hour:02}:00:00.123456789Z")
         self.export(name="odd")
 
-        def ask(columns, table):
-            query = f"SELECT {columns} FROM read_json('odd/{table}.jsonl', sample_size=-1)"
+        def ask(what, table, columns):
+            query = f"SELECT {what} FROM read_json('odd/{table}.jsonl', columns={{{columns}}})"
             return process.run([programs / "duckdb", "-csv", "-noheader", "-c", query], directory=self.directory)[1:]
 
-        columns = "count_if(status = 'OPEN'), max(cents), min(weight), max(weight), count(\"@unknown\")"
-        self.assertEqual(ask(columns, "order"), (f"16250,{2**63 - 1},-inf,10.0,2\n", ""))
-        self.assertEqual(ask("max(placed::TIMESTAMP)", "order"), ("1970-01-01 00:00:00.999\n", ""))
-        self.assertEqual(ask('max("@key"[2]::BIGINT)', "line"), ("32499\n", ""))
+        what = "count_if(status = 'OPEN'), max(cents), min(weight), max(weight), count(\"@unknown\")"
+        columns = "status: 'TEXT', cents: 'BIGINT', weight: 'DOUBLE', '@unknown': 'TEXT'"
+        self.assertEqual(ask(what, "order", columns), (f"16251,{2**63 - 1},-inf,10.0,2\n", ""))
+
+        what = "count_if(placed >= '2026-09-22 20:00' AND placed < '2026-09-23')"
+        for kind in ("TIMESTAMP", "TEXT"):
+            self.assertEqual(ask(what, "order", f"placed: '{kind}'"), ("4\n", ""))
+
+        columns = "labels: 'MAP(TEXT, TEXT)', '@key2': 'TEXT', lines: 'STRUCT(cents BIGINT)[]'"
+        what = """max(labels['env']), max(labels['Env']), max("@key2"), max(lines[2].cents)"""
+        self.assertEqual(ask(what, "order", columns), ("10-11-12,b,\\x55ff00,2\n", ""))
+
+        what = """max("@key2"), count_if("@key1" LIKE 'ad%')"""
+        self.assertEqual(ask(what, "line", "'@key1': 'TEXT', '@key2': 'BIGINT'"), ("32499,10834\n", ""))
 
 
 class OwnJson(ExportCase):
@@ -348,6 +409,9 @@ class OwnJson(ExportCase):
 
         self.assertIn("exists already", self.lockstep(*self.words, code=5))
         self.assertEqual(self.leftovers(), ["tables"])
+
+        self.shell_in_directory("umask 027; lockstep list --export --out new")
+        self.assertEqual(pathlib.Path(self.directory, "new").stat().st_mode & 0o777, 0o750)
 
     def test_a_failed_or_interrupted_export_leaves_nothing(self):
         self.write('row/a|{"text":"%s"}' % ("x" * 10000))

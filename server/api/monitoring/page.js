@@ -1110,7 +1110,7 @@ const fieldNamesOf = (item) => Object.keys(item.fields ?? {}).filter((name) => !
 function chooseFieldNames(items) {
   if (!items?.some(({ fields }) => fields)) return undefined;
 
-  const names = [...new Set(items.flatMap(fieldNamesOf))].filter((name) => name !== '@unknown');
+  const names = [...new Set(items.flatMap(fieldNamesOf))].filter((name) => !['@unknown', '@sparse'].includes(name));
   return names.slice(0, FIELD_COLUMNS_MAX);
 }
 

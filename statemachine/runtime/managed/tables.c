@@ -9,6 +9,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
+#include "proto/api/methods.h"
 #include "statemachine/runtime/managed/managed_internal.h"
 
 enum {
@@ -172,7 +173,9 @@ static int32_t managed_page_fill(struct managed *managed, struct managed_page *p
 
 int32_t managed_list_tables(struct managed *managed)
 {
-    return managed_page_fill(managed, &(struct managed_page){.request = &(struct pb_list_rows_request){}});
+    const int32_t code =
+        managed_page_fill(managed, &(struct managed_page){.request = &(struct pb_list_rows_request){}});
+    return code != 0 ? code : REPLY(managed, &(struct pb_list_tables_response){.knows_options = true});
 }
 
 int32_t managed_list_rows(struct managed *managed, const struct pb_list_rows_request *request)
@@ -208,7 +211,10 @@ int32_t managed_list_rows(struct managed *managed, const struct pb_list_rows_req
         return REFUSE(managed, LOCKSTEP_ABSENT, "%s/%.*s does not exist", table, SLICE_SHOWN(request->id));
 
     const bool has_more = page.interface.has_more && page.row_count > 0 && !is_lookup;
-    return REPLY(managed, &(struct pb_list_rows_response){.more = has_more, .knows_options = true});
+
+    /* Without options, the reply equals that of 0.6.0, with which `machine test --from` may compare it. */
+    const bool has_options = pb_list_rows_has_options(request);
+    return REPLY(managed, &(struct pb_list_rows_response){.more = has_more, .knows_options = has_options});
 }
 
 bool managed_find_row(struct managed *managed, struct slice address, struct lockstep_bytes *ret_text)

@@ -12,8 +12,8 @@ using lockstep::Index, lockstep::Key, lockstep::State, lockstep::Table;
 
 constexpr Index<Order> kByCustomer("customer", [](const Order &order) { return Key(order.customer(), order.cents()); });
 constexpr Table<Order> kOrders("order", kByCustomer);
-constexpr Table<Line> kLines("line");
-constexpr Table<Line> kRefunds("refund");
+constexpr Table<Line> kLines("line", lockstep::kEmitChanges);
+constexpr Table<google::protobuf::Struct> kRefunds("refund");
 constexpr lockstep::Schema kSchema(kOrders, kLines, kRefunds);
 
 static int Fill(State state, const FillRequest &request)
@@ -38,6 +38,12 @@ static int Fill(State state, const FillRequest &request)
 static int Purge(State state, const Order &request)
 {
     for (const auto &[id, order] : kOrders.scan(state, kByCustomer, Key(request.customer()))) kOrders.erase(state, id);
+    return state.reply(Count());
+}
+
+static int Refund(State state, const google::protobuf::Struct &request)
+{
+    kRefunds.put(state, "r", request);
     return state.reply(Count());
 }
 
@@ -69,6 +75,7 @@ constexpr lockstep_method kImport = {.path = "/store.v1.Store/ImportOrders",
 constexpr lockstep_method kMethods[] = {
     lockstep::command<Fill>("/store.v1.Store/Fill"),
     lockstep::command<Purge>("/store.v1.Store/Purge"),
+    lockstep::command<Refund>("/store.v1.Store/Refund"),
     lockstep::query<Stored>("/store.v1.Store/Stored"),
     kImport,
 };

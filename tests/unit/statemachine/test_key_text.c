@@ -82,7 +82,17 @@ TEST(an_id_is_a_tuple_only_if_it_is_no_printable_text)
     ck_assert(!key_text_read_tuple(slice_of("(1)"), &(struct lockstep_key){}));
 }
 
-TEST(any_bytes_that_decode_are_read_back_from_both_forms)
+TEST(a_binary_part_is_a_column_of_hexadecimal_digits)
+{
+    struct lockstep_key key;
+    ck_assert(key_text_read(slice_of("[-7,\"é\",\"a\\udcff\",\"\\u0000\\u0001\",\"\\\\x\"]"), &key));
+
+    buffer_clear(&text);
+    for (struct slice rest = slice_of_key(&key); rest.size > 0;) key_text_write_column(&rest, &text);
+    ck_assert(slice_is(slice_of_buffer(&text), "-7\"é\"\"\\\\x61ff\"\"\\\\x0001\"\"\\\\x5c78\""));
+}
+
+TEST(any_bytes_that_decode_are_read_back)
 {
     static const char alphabet[] = "\0\0\0\1\1\2\3sssnm\"\\,)\x7f\xc2\x80\xc3\xa9\xed\xb3\xff";
     struct random random;
@@ -96,7 +106,7 @@ TEST(any_bytes_that_decode_are_read_back_from_both_forms)
 
         struct lockstep_key key;
         buffer_clear(&text);
-        (round % 2 == 0 ? key_text_write : key_text_write_json)(id, &text);
+        key_text_write(id, &text);
         ck_assert(text_is_utf8(buffer_bytes(&text), buffer_count(&text)));
         ck_assert(key_text_read(slice_of_buffer(&text), &key) && slice_equals(slice_of_key(&key), id));
     }

@@ -139,7 +139,19 @@ TEST(a_flat_row_has_every_field_and_one_json_type_for_each)
     expect_flat("{\"ratio\":\"NaN\"}", "\"ratio\":null,");
     expect_flat("{\"wrapped\":\"18446744073709551615\"}", "\"wrapped\":18446744073709551615,");
     expect_flat("{\"time\":\"2024-02-29T23:59:59Z\",\"duration\":\"-0.5s\"}",
-                "\"time\":\"2024-02-29T23:59:59.000000000Z\",\"duration\":-0.500000000,");
+                "\"time\":\"2024-02-29 23:59:59.000000000Z\",\"duration\":-0.500000000,");
+}
+
+TEST(a_flat_row_that_is_too_large_omits_defaults)
+{
+    /* Each item of `parts` is empty, and takes 3 bytes without its defaults. */
+    static char parts[2 * 12'000];
+    for (size_t i = 0; i < sizeof parts; i += 2) parts[i] = '\x3a';
+
+    const struct slice wide = {parts, 2000};
+    expect_shape(MESSAGE_JSON_FLAT, wide, "\"color\":\"NONE\",\"numbers\":[],\"parts\":[{},{},");
+    expect_shape(MESSAGE_JSON_FLAT, wide, ",\"@sparse\":true}");
+    expect_shape(MESSAGE_JSON_FLAT, (struct slice){parts, sizeof parts}, "{\"parts\":[{},{},");
 }
 
 TEST(a_flat_row_has_the_defaults_of_proto2)

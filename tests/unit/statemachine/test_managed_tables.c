@@ -116,6 +116,13 @@ TEST(tables_are_listed_with_their_sizes)
     ck_assert_str_eq(text, "json=1 text=0 view=-1 ");
 }
 
+TEST(a_page_without_options_has_only_the_fields_of_release_0_6)
+{
+    store("j/a", "{}");
+    ck_assert(!read_page(ROWS("json")).knows_options);
+    ck_assert(read_page(ROWS("json", .flat = true)).knows_options);
+}
+
 TEST(a_page_continues_after_an_id_in_both_directions_even_if_that_row_is_gone)
 {
     static const char *const keys[] = {"i", "j/", "j/a", "j/b", "j/c", "j0", "t/d"};

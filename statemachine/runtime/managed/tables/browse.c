@@ -46,6 +46,13 @@ static struct lockstep_bytes browse_row(struct lockstep_state *state, struct loc
     return bytes_of_slice(slice_of_buffer(&engine->json));
 }
 
+/* A bound is a whole key. One outside the prefix was meant as the next part, and would select all rows or none. */
+static bool browse_allows_bound(struct slice prefix, struct slice bound)
+{
+    return bound.size == 0 || prefix.size == 0 ||
+           (bound.size >= prefix.size && memcmp(bound.data, prefix.data, prefix.size) == 0);
+}
+
 static void browse_by_index(struct managed *managed, struct lockstep_page *page)
 {
     struct lockstep_state *state = &managed->call.interface;
@@ -62,6 +69,12 @@ static void browse_by_index(struct managed *managed, struct lockstep_page *page)
     if (!lockstep_table(page, scan.table->name, 0)) return;
     if (!key_is_tuple(scan.prefix) || !key_is_tuple(scan.from) || !key_is_tuple(scan.to)) {
         managed_call_refuse(&managed->call, LOCKSTEP_MALFORMED, "the key of an index must consist of whole parts");
+        return;
+    }
+
+    if (!browse_allows_bound(request->prefix, request->from) || !browse_allows_bound(request->prefix, request->below)) {
+        managed_call_refuse(&managed->call, LOCKSTEP_MALFORMED,
+                            "`from` and `below` must begin with the parts of `equal`, as in [\"ada\",2000]");
         return;
     }
 

@@ -15,7 +15,7 @@
 /* A row has up to 100 levels below its own, and the message in an Any may have as many again. A message takes up to two
  * levels of JSON, of which row_json.c accepts 1,000. */
 enum { JSON_NESTING_MAX = 500 };
-enum { JSON_SPARE_BYTES = 32 << 10 }; /* that "@bytes" leaves for the rest of a reply, so that it never costs a row */
+enum { JSON_SPARE_BYTES = 32 << 10 }; /* that a longer style leaves for the rest of a reply, so it never costs a row */
 enum { NANOS_PER_SECOND = 1000000000, SECONDS_PER_DAY = 86400 };
 
 /* No library can parse a row with this problem, so it is an error. Any other problem only makes a field unknown. */
@@ -27,6 +27,7 @@ struct printer {
     struct slice descriptors;
     struct buffer *to;
     bool is_flat;
+    bool is_sparse; /* a flat row was too large, so nested messages lack their default values */
     bool has_nested_unknown;
     unsigned depth;
     const char *problem;
@@ -357,13 +358,18 @@ static void printer_set_aside(struct printer *printer, const struct message_type
     if (rc != 0) printer_fail(printer, json_corrupt);
 }
 
+static bool printer_shows_defaults(const struct printer *printer)
+{
+    return printer->is_flat && (!printer->is_sparse || printer->depth == 1);
+}
+
 /* Print a field with its name. One that has no JSON form, such as a Timestamp out of range, counts as unknown. */
 static void printer_member(struct printer *printer, const struct message_field *field, struct slice message,
                            struct buffer *unknown)
 {
     const struct lockstep_wire_field last = message_last(message, field->number);
     const bool is_default = !field->is_repeated && !field->has_presence && last.value == 0 && last.count == 0;
-    if (is_default && !printer->is_flat) return;
+    if (is_default && !printer_shows_defaults(printer)) return;
 
     const size_t before = buffer_count(printer->to);
     printer_name(printer, field->name);
@@ -399,9 +405,15 @@ static void printer_fields(struct printer *printer, const struct message_type *t
     buffer_open(&unknown, message.size + 1);
     printer_set_aside(printer, type, 0, message, &unknown);
 
-    while (printer->problem == NULL && (printer->is_flat ? message_field_next(type, &declarations, &field)
-                                                         : printer_next_field(printer, type, message, &field)))
+    const bool shows_all = printer_shows_defaults(printer);
+    while (printer->problem == NULL && (shows_all ? message_field_next(type, &declarations, &field)
+                                                  : printer_next_field(printer, type, message, &field)))
         printer_member(printer, &field, message, &unknown);
+
+    if (printer->is_sparse && printer->depth == 1) {
+        printer_name(printer, slice_of("@sparse"));
+        printer_text(printer, "true");
+    }
 
     printer_unknown(printer, slice_of_buffer(&unknown));
     printer->to->incomplete |= unknown.incomplete;
@@ -454,8 +466,9 @@ static void printer_timestamp(struct printer *printer, const struct message_type
         if (month == 0) year++;
     }
 
-    (void)buffer_print(printer->to, "\"%04d-%02d-%02dT%02d:%02d:%02d", (int)year, month + 1, (int)days + 1, time / 3600,
-                       time / 60 % 60, time % 60);
+    /* SQL's literals have a space. With a T, every time of a day would compare as later than those. */
+    (void)buffer_print(printer->to, "\"%04d-%02d-%02d%c%02d:%02d:%02d", (int)year, month + 1, (int)days + 1,
+                       printer->is_flat ? ' ' : 'T', time / 3600, time / 60 % 60, time % 60);
     printer_nanos(printer, nanos);
     printer_text(printer, "Z\"");
 }
@@ -593,14 +606,41 @@ static void printer_message(struct printer *printer, struct slice type_name, str
     printer->depth--;
 }
 
+static bool printer_has_space(const struct printer *printer, size_t bytes)
+{
+    const struct buffer *to = printer->to;
+    return !to->incomplete && buffer_count(to) + bytes + JSON_SPARE_BYTES < to->limit_bytes;
+}
+
+/* Default values can multiply the size of a row. Drop those of nested messages if necessary, and as the last resort use
+ * the API's form, so that every row that can be shown can also be exported. */
+static void printer_flat_row(struct printer *printer, struct slice type, struct slice message)
+{
+    static const struct {
+        bool is_flat, is_sparse;
+    } forms[] = {{true, false}, {true, true}, {false, true}};
+
+    for (size_t i = 0; i < sizeof forms / sizeof *forms; i++) {
+        buffer_clear(printer->to);
+        printer->problem = NULL;
+        printer->is_flat = forms[i].is_flat;
+        printer->is_sparse = forms[i].is_sparse;
+
+        printer_message(printer, type, message);
+        if (printer_has_space(printer, 0)) return;
+    }
+}
+
 const char *message_json_print(struct slice descriptors, struct slice type, struct slice message,
                                enum message_json_style style, struct buffer *to)
 {
-    struct printer printer = {.descriptors = descriptors, .to = to, .is_flat = style == MESSAGE_JSON_FLAT};
-    printer_message(&printer, type, message);
+    struct printer printer = {.descriptors = descriptors, .to = to};
+    if (style == MESSAGE_JSON_FLAT)
+        printer_flat_row(&printer, type, message);
+    else
+        printer_message(&printer, type, message);
 
-    const bool has_space =
-        !to->incomplete && buffer_count(to) + (message.size / 3 + 1) * 4 + JSON_SPARE_BYTES < to->limit_bytes;
+    const bool has_space = printer_has_space(&printer, (message.size / 3 + 1) * 4);
     if (style == MESSAGE_JSON_RELOADABLE && printer.has_nested_unknown && printer.problem == NULL && has_space) {
         buffer_truncate(to, buffer_count(to) - 1); /* the closing brace */
         printer_name(&printer, slice_of("@bytes"));

@@ -19,11 +19,12 @@ enum message_json_style {
      * gets all of its bytes, in the member "@bytes", if they fit. */
     MESSAGE_JSON_RELOADABLE,
     /* For SQL engines, which infer a column's type from its values. Every field is printed, as null if it has no value.
-     * Numbers and durations are JSON numbers, enums are always strings, and timestamps sort as text. */
+     * Numbers and durations are JSON numbers, enums are always strings, and timestamps sort as text, like SQL's.
+     * A row that would not fit lacks default values, and has the member "@sparse". */
     MESSAGE_JSON_FLAT,
 };
 
-/* Append the JSON to `to`. Returns NULL, or a constant text that says why the message cannot be printed.
+/* Write the JSON to the empty buffer `to`. Returns NULL, or a constant text that says why the message cannot be printed.
  * descriptors  as protoc --include_imports --descriptor_set_out writes them
  * message      untrusted */
 const char *message_json_print(struct slice descriptors, struct slice type, struct slice message,
