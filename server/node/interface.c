@@ -281,6 +281,7 @@ int node_transfer(struct node *node, const char *target, uint64_t tag)
     { return replication_transfer(&node->replication, target, tag); }
 unsigned node_leader(const struct node *node) { return replication_leader(&node->replication); }
 uint64_t node_cluster_id(const struct node *node) { return replication_cluster_id(&node->replication); }
+uint32_t node_cluster_format_level(const struct node *node) { return node_format_level(&node->replication); }
 uint32_t node_command_bytes_max(const struct node *node) { return replication_command_bytes_max(&node->replication); }
 bool node_removed(const struct node *node) { return replication_removed(&node->replication); }
 bool node_machine_refuses(const struct node *node) { return apply_machine_refuses(&node->apply); }

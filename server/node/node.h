@@ -523,6 +523,9 @@ unsigned node_leader(const struct node *node);
 /* The id of this node's cluster; 0 = none yet. A cluster gets a new id when it is recovered or restored. */
 uint64_t node_cluster_id(const struct node *node);
 
+/* The highest format level that this node knows to be committed; 0 = it has no cluster yet. */
+uint32_t node_cluster_format_level(const struct node *node);
+
 /* The size of the largest command that this node accepts as a leader, and of the largest query. */
 uint32_t node_command_bytes_max(const struct node *node);
 

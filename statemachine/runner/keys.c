@@ -42,8 +42,7 @@ enum {
     TALLIES = 2 << TALLY_BITS,
     /* Dated keys that no client still retries fill at most this fraction of their queue, which keeps snapshots small. */
     DATED_SPARE_DIVISOR = 16,
-    /* From this level, callers of proxies cannot use the last quarter of the space for ordinary keys. */
-    KEYS_RESERVE_FORMAT_LEVEL = 700,
+    /* Callers of proxies cannot use the last quarter of the space for ordinary keys. */
     KEYS_RESERVE_DIVISOR = 4,
 };
 
@@ -169,8 +168,7 @@ static enum key_verdict keys_judge_share(const struct keys *keys, uint32_t tag, 
     uint32_t free_count = keys->ordinary.capacity - key_ring_count(&keys->ordinary) + keys->marks.evictable_count;
 
     /* A proxy can name any number of callers, whose shares together would leave nothing for the other clients. */
-    if (keys->format_level >= KEYS_RESERVE_FORMAT_LEVEL && command_client_is_caller(client))
-        free_count -= MIN(free_count, keys->ordinary.capacity / KEYS_RESERVE_DIVISOR);
+    if (command_client_is_caller(client)) free_count -= MIN(free_count, keys->ordinary.capacity / KEYS_RESERVE_DIVISOR);
     if (held >= free_count) return KEY_SHARE_USED;
 
     /* The share ends at (held + free_count) / 2. */

@@ -10,6 +10,8 @@
 
 /* About what the codec and the handler keep for an open call, apart from its messages. */
 constexpr size_t CALLER_CALL_BYTES = 4096;
+/* An older build ignores the header. After a downgrade, all callers would be one client and get each other's replies. */
+constexpr uint32_t CALLER_FORMAT_LEVEL = 700;
 
 static bool caller_deny(const struct call *first, enum grpc_status status, const char *why,
                         struct admission_denial *ret)
@@ -35,6 +37,20 @@ static bool caller_write_name(const char *proxy, struct slice caller, char ret[C
     return command_client_is_valid(ret, bytes + 1) && command_client_is_caller(ret);
 }
 
+static bool caller_check_format_level(const struct node *node, struct admission_denial *ret)
+{
+    if (node_cluster_format_level(node) >= CALLER_FORMAT_LEVEL) return true;
+
+    /* A node that is starting may not know yet that the upgrade was finalized. */
+    if (node_machine_has_caught_up(node))
+        *ret = (struct admission_denial){
+            GRPC_FAILED_PRECONDITION,
+            "the cluster's format level has no callers; run `lockstep cluster finalize-upgrade` first"};
+    else
+        *ret = (struct admission_denial){GRPC_UNAVAILABLE, "this node is starting; ask another node"};
+    return false;
+}
+
 bool caller_identify(struct call *first, const struct grpc_request *request, enum caller_rule rule,
                      struct admission_denial *ret)
 {
@@ -54,6 +70,7 @@ bool caller_identify(struct call *first, const struct grpc_request *request, enu
         return caller_deny(
             first, GRPC_PERMISSION_DENIED,
             "only a client whose certificate has the permission \"" ACCESS_PROXY "\" may send " RPC_CALLER, ret);
+    if (!caller_check_format_level(connection->api->node, ret)) return false;
 
     char name[COMMAND_CLIENT_BYTES_MAX];
     if (count != 1 || !caller_write_name(connection->quota->client, caller, name))

@@ -534,16 +534,14 @@ TEST(a_client_that_has_used_its_share_leaves_space_for_others) /* E11 */
     ck_assert_uint_eq(use_share("bulk"), 64);
 }
 
-TEST_LOOP(callers_of_a_proxy_leave_a_quarter_of_the_space_to_other_clients, 0, 2)
+TEST(callers_of_a_proxy_leave_a_quarter_of_the_space_to_other_clients)
 {
-    const bool is_finalized = _i == 1;
-    format_level = is_finalized ? 700 : 600;
     begin_with(64, 600 * SECOND);
 
     unsigned taken = 0;
     for (char name[] = "gw/a"; name[3] <= 'z'; name[3]++) taken += use_share(name);
-    ck_assert_uint_eq(taken, is_finalized ? 96 : 128);
-    ck_assert_uint_eq(use_share("ann"), is_finalized ? 16 : 0);
+    ck_assert_uint_eq(taken, 96);
+    ck_assert_uint_eq(use_share("ann"), 16);
 }
 
 TEST(a_generated_key_of_a_caller_neither_reveals_nor_blocks_the_command_of_another) /* F19 */

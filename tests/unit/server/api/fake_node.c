@@ -266,6 +266,11 @@ uint64_t node_cluster_id(const struct node *node)
     return node->status.identity.bootstrap.cluster_id;
 }
 
+uint32_t node_cluster_format_level(const struct node *node)
+{
+    return node->status.format_level;
+}
+
 uint32_t node_command_bytes_max(const struct node *node)
 {
     return node->options.command_bytes_max;

@@ -46,6 +46,7 @@ static void set_up(void)
     rig.node.service = service;
     rig.node.cost_ms = 50;
     rig.node.status.runner.started = true;
+    rig.node.status.format_level = FORMAT_LEVEL;
 
     client_open(&rig, 0);
     RIG_RUN_UNTIL(&rig, tls_socket_is_ready(&proxy->socket));
@@ -147,6 +148,19 @@ TEST(a_proxy_must_name_exactly_one_valid_caller) /* F19 */
     const struct client_call *call = start(proxy, 0, COUNTER "Add", AS(longest));
     ck_assert_msg(rig.node.asked_count == 1, "%s", call->message);
     ck_assert_uint_eq(strlen(rig.node.asked[0].command.client), 63);
+}
+
+TEST(a_proxy_names_no_caller_while_the_cluster_can_be_downgraded)
+{
+    rig.node.status.format_level = 600;
+    expect_rejection(start(proxy, 0, COUNTER "Add", AS("ada")), GRPC_FAILED_PRECONDITION, "cluster finalize-upgrade");
+    expect_rejection(start(proxy, 0, COUNTER "Get", AS("ada")), GRPC_FAILED_PRECONDITION, "cluster finalize-upgrade");
+    expect_rejection(start(proxy, 0, COUNTER "Add", nullptr), GRPC_FAILED_PRECONDITION, "cluster finalize-upgrade");
+    ck_assert_int_eq(start(proxy, 0, rpc_path(RPC_HEALTH_CHECK), nullptr)->status, GRPC_OK);
+
+    rig.node.status.runner.started = false;
+    expect_rejection(start(proxy, 0, COUNTER "Add", AS("ada")), GRPC_UNAVAILABLE, "is starting");
+    ck_assert_uint_eq(rig.node.asked_count, 0);
 }
 
 TEST(no_other_client_may_name_a_caller) /* F19 */
