@@ -117,6 +117,7 @@ struct call {
     bool has_counted_failure;  /* the counts by method already include the failure that ends the call */
     bool asks_again;           /* the next command is a retry, which has already been audited */
     bool watches_dead_letters; /* the audit log has recorded that this watch includes them */
+    bool watches_rows;         /* this watch includes the changes of tables */
 
     struct retry retry;
     struct rehearsal rehearsal;

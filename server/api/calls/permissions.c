@@ -203,18 +203,30 @@ static bool admission_machine_reserves_events(const struct call *call)
     return node_machine_kind_of(call->connection->api->node) != NODE_MACHINE_PLAIN;
 }
 
-/* Whether the name or prefix is that of a table's changes, and the client may not see the data of others (F13). */
-static bool admission_hides_rows(const struct call *call, struct slice name)
-{
-    return event_is_row_change(name) && admission_machine_reserves_events(call) &&
-           (call->unlimited_permissions & PERMISSION_TAIL) == 0;
-}
-
 bool admission_hides_event(const struct call *call, struct slice name)
 {
-    if (admission_hides_rows(call, name)) return true;
-    if (!slice_is(name, EVENT_DEAD_LETTER) || !admission_machine_reserves_events(call)) return false;
-    return !call->watches_dead_letters || (admission_permissions(call->connection) & PERMISSION_OPERATE) == 0;
+    if (event_is_row_change(name) && !call->watches_rows) return admission_machine_reserves_events(call);
+    return slice_is(name, EVENT_DEAD_LETTER) && !call->watches_dead_letters && admission_machine_reserves_events(call);
+}
+
+/* Let a watch include the changes of tables if its prefix matches them, and its client has `tail` (F13). */
+static int admission_grant_rows(struct call *call, struct slice prefix, bool is_exact)
+{
+    const struct slice name = slice_of(EVENT_ROW);
+    const bool is_by_prefix = !is_exact && prefix.size < name.size && memcmp(prefix.data, name.data, prefix.size) == 0;
+    const bool lacks_only_slash = is_by_prefix && prefix.size == name.size - 1;
+    const bool is_by_name = event_is_row_change(prefix) || lacks_only_slash;
+    if (!(is_by_name || is_by_prefix) || !admission_machine_reserves_events(call)) return 0;
+
+    if ((call->unlimited_permissions & PERMISSION_TAIL) != 0) {
+        call->watches_rows = true;
+        return 0;
+    }
+
+    /* Other clients get the remaining events. But a watch by name would wait in vain, and one that has lost the
+     * permission would have a silent gap. */
+    if (!is_by_name && !call->watches_rows) return 0;
+    return admission_deny_request(call, access_permission_name(PERMISSION_TAIL), "");
 }
 
 /* Let an operator's watch include dead letters if its prefix matches them, and record that once (F7, F13). */
@@ -225,9 +237,9 @@ static int admission_grant_dead_letters(struct call *call, struct slice prefix, 
     const bool is_by_prefix = !is_exact && prefix.size < name.size && memcmp(prefix.data, name.data, prefix.size) == 0;
     if (!(is_by_name || is_by_prefix) || !admission_machine_reserves_events(call)) return 0;
 
-    /* Other clients get the remaining events. A watch by name is denied, because it would wait in vain. */
-    const bool is_operator = (admission_permissions(call->connection) & PERMISSION_OPERATE) != 0;
-    if (is_operator ? call->watches_dead_letters : !is_by_name) return 0;
+    /* Other clients get the remaining events, with the same exceptions as for the changes of tables. */
+    if (call->watches_dead_letters) return admission_require_permission(call, PERMISSION_OPERATE);
+    if (!is_by_name && (admission_permissions(call->connection) & PERMISSION_OPERATE) == 0) return 0;
 
     int rc = admission_grant_audited(call, PERMISSION_OPERATE, "query", slice_of("watch " EVENT_DEAD_LETTER));
     call->watches_dead_letters = rc == 0;
@@ -244,12 +256,8 @@ int admission_check_watch(struct call *call, const struct history_cursor *cursor
     const struct slice prefix = slice_of_bytes(cursor->prefix.bytes, cursor->prefix.count);
     const bool is_unlimited = (call->unlimited_permissions & PERMISSION_READ) != 0;
     int rc = is_unlimited ? 0 : admission_check_scope(call, PERMISSION_READ, target_of_events(prefix, cursor->exact));
-    if (rc != 0) return rc;
-
-    /* A watch of rows alone would wait in vain, or have a silent gap if its client loses the permission. */
-    if (admission_hides_rows(call, prefix))
-        return admission_deny_request(call, access_permission_name(PERMISSION_TAIL), "");
-    return admission_grant_dead_letters(call, prefix, cursor->exact);
+    if (rc == 0) rc = admission_grant_rows(call, prefix, cursor->exact);
+    return rc != 0 ? rc : admission_grant_dead_letters(call, prefix, cursor->exact);
 }
 
 /* End an open call that has lost its permission (F5). Commands may already be in the log, so no "not-appended"

@@ -661,19 +661,34 @@ TEST_LOOP(only_a_client_with_tail_receives_the_changes_of_a_table, 0, 2) /* F13 
     expect_lack_or_response(call_with_text(client, 1, RPC_WATCH, EVENT_ROW, ""), has_tail ? NULL : "tail");
     expect_lack_or_response(call_with_text(client, 2, RPC_WATCH, EVENT_ROW "user", WATCH_EXACT),
                             has_tail ? NULL : "tail");
+    expect_lack_or_response(call_with_text(client, 3, RPC_WATCH, ".row", ""), has_tail ? NULL : "tail");
+    expect_lack_or_response(call_with_text(client, 4, RPC_WATCH, ".", ""), NULL);
 }
 
-TEST(a_watch_of_rows_ends_instead_of_skipping_them_when_tail_is_revoked) /* F5 */
+static const struct {
+    const char *prefix, *word;
+    enum permission permission;
+} revocations[] = {
+    {EVENT_ROW, "tail", PERMISSION_TAIL}, {".row", "tail", PERMISSION_TAIL},
+    {"", "tail", PERMISSION_TAIL},        {EVENT_DEAD_LETTER, "operate", PERMISSION_OPERATE},
+    {"", "operate", PERMISSION_OPERATE},
+};
+
+TEST_LOOP(a_watch_ends_instead_of_skipping_events_when_their_permission_is_revoked, 0, 5) /* F5 */
 {
     struct client *client = client_open(&rig, 0);
-    ann.permissions = PERMISSION_READ | PERMISSION_TAIL;
-    const struct client_call *rows = call_with_text(client, 0, RPC_WATCH, EVENT_ROW, "");
-    ck_assert_uint_eq(rows->ends, 0);
+    ann.permissions = PERMISSION_READ | revocations[_i].permission;
+    const struct client_call *affected = call_with_text(client, 0, RPC_WATCH, revocations[_i].prefix, "");
+    const struct client_call *other = call_with_text(client, 1, RPC_WATCH, "order/", "");
+    ck_assert_uint_eq(affected->ends, 0);
 
     ann.permissions = PERMISSION_READ;
     table.generation++;
+    const struct client_call *later = call_with_text(client, 2, RPC_WATCH, "", "");
     rig_wait(&rig, 1500);
-    expect_lack(rows, "tail");
+    expect_lack(affected, revocations[_i].word);
+    ck_assert_uint_eq(other->ends, 0);
+    ck_assert_uint_eq(later->ends, 0);
 }
 
 TEST(an_operators_listing_of_jobs_is_recorded_and_a_workers_is_not) /* F7 */
