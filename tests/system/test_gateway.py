@@ -2,8 +2,10 @@
 """Callers with tokens, behind the gateway of docs/load-balancers.md. The machine is tests/support/service_machine.c."""
 
 import base64
+import http.client
 import json
 import re
+import ssl
 import subprocess
 import time
 import tomllib
@@ -15,10 +17,12 @@ import grpc
 from harness import balancers, process, settings
 from harness.case import Case, full_length_only, main, say
 from harness.cluster import STEADY
+from harness.waiting import until
 from test_calls import SUPPORT, Note, Status, status_details
 
 HEADING = "HAProxy for tokens"
 SECONDS = settings.timeout(60)
+LONGEST_NAME = "g" * int(re.search(r"leaves\s+(\d+)\s+for\s+the\s+name", balancers.GUIDE)[1])
 NO_ANSWER = 0  # curl's status
 
 
@@ -59,6 +63,7 @@ class Gateway(Case):
         self.balancers = balancers.Balancers(self)
         self.proxy = self.balancers.issue_certificates(self.nodes, "gw", self.permissions)
         self.client = self.nodes.grant("direct", self.permissions[1:])
+        self.longest = self.nodes.grant(LONGEST_NAME, self.permissions)
         self.node = self.nodes.start().ready()
 
         self.issuer = Issuer(self.balancers.files / "issuer.key")
@@ -128,9 +133,82 @@ class Gateway(Case):
             self.assertEqual(self.curl(ada, path)[0], 403, path)
         self.assertEqual(self.curl(ada, "/v1/propose", "-d", "x")[0], 403)
 
-        hashed = re.search(r"send `(%.*?)`", balancers.GUIDE)[1]
+    def test_a_hashed_subject_fits_behind_the_longest_name_that_the_guide_allows(self):
+        (self.balancers.files / "gw.pem").write_text(
+            self.longest.certificate.read_text() + self.longest.key.read_text()
+        )
+        hashed = re.search(r"send\s+`(%.*?)`", balancers.GUIDE)[1]
         self.connect(lambda text: text.replace("%[var(txn.sub)]", hashed))
-        self.assertRegex(self.call(invalid["a slash"], "Add", who).text, "^gw/[0-9A-F]{56}$")
+
+        subjects = "ada/x", "a" * 200, "a" * 201
+        names = {self.call(self.issuer.token(subject), "Add", Note(text="who")).text for subject in subjects}
+        self.assertEqual([len(name) for name in names], [63] * len(subjects))
+
+    def follow_as_json(self, token):
+        """Open a stream, and return its connection once it has been answered."""
+        trust = ssl.create_default_context(cafile=self.proxy.ca)
+        trust.check_hostname = False
+        connection = http.client.HTTPSConnection("127.0.0.1", self.port, context=trust, timeout=SECONDS)
+        self.addCleanup(connection.close)
+
+        headers = {"Authorization": f"Bearer {token}", "Host": balancers.NAME}
+        connection.request("POST", "/test.v1.Counter/Follow", "{}", headers)
+        self.assertEqual(connection.getresponse().status, 200)
+        return connection
+
+    def connect_with_limits(self, **limits):
+        """Replace the numbers of these ACLs. The rate is counted per hour, so that the test's speed does not matter."""
+
+        def edit(text):
+            for acl, limit in limits.items():
+                text = re.sub(rf"(acl {acl} \w+ gt) \d+", rf"\1 {limit}", text)
+            return text.replace("http_req_rate(1s)", "http_req_rate(1h)")
+
+        self.connect(edit)
+
+    def test_a_flood_of_json_calls_is_rejected_but_not_a_bulk_load(self):
+        ada, bob = self.issuer.token("ada"), self.issuer.token("bob")
+        as_json = "/test.v1.Counter/Add", "-d", "{}"
+        self.connect_with_limits(many=5, fast=2)
+
+        connections = [self.follow_as_json(ada) for _ in range(5)]
+        for version in ["--http1.1", "--http2"] * 2:
+            self.assertEqual(self.curl(ada, *as_json, version)[0], 429)
+            self.assertEqual(self.curl(bob, *as_json, version)[0], 200)
+        self.call(ada, "Add", Note())
+
+        def is_admitted():
+            self.call(bob, "Add", Note(number=1))  # HAProxy notices the closed connection when it writes to it
+            return self.curl(ada, *as_json)[0] == 200
+
+        connections[0].close()
+        until(is_admitted, SECONDS, "a call in place of the closed stream")
+
+    def test_a_caller_opens_streams_up_to_its_limit_and_then_gets_a_retryable_status(self):
+        ada, bob = self.issuer.token("ada"), self.issuer.token("bob")
+        self.connect_with_limits(many=1, full=4)
+
+        for _ in range(4):
+            self.follow_as_json(ada)
+        self.assertEqual(self.curl(ada, "/test.v1.Counter/Add", "-d", '{"number":1}')[0], 429)
+
+        follow = method(self.channel, "Follow", "unary_stream")
+        streams = [follow(Note(), SECONDS, credentials=grpc.access_token_call_credentials(ada)) for _ in range(4)]
+        for stream in streams:
+            next(stream)
+        self.assertEqual(self.rejection(ada, "Add", Note(number=1)).code(), Status.UNAVAILABLE)
+        self.assertEqual(self.call(bob, "Add", Note(number=2)).number, 2)
+
+    def test_the_limits_admit_a_bulk_load_beside_many_streams_over_grpc(self):
+        ada = grpc.access_token_call_credentials(self.issuer.token("ada"))
+        follow, add = method(self.channel, "Follow", "unary_stream"), method(self.channel, "Add")
+
+        streams = []
+        for _ in range(200):
+            streams.append(follow(Note(), SECONDS, credentials=ada))
+            next(streams[-1])
+        for call in [add.future(Note(), SECONDS, credentials=ada) for _ in range(200)]:
+            call.result()
 
     def test_a_token_with_a_wrong_signature_reaches_no_node(self):
         header, claims, _ = self.issuer.token("ada").split(".")
