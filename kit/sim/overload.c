@@ -385,7 +385,7 @@ static void overload_check_recovery(struct overload *overload)
 struct overload_light {
     const char *name;
     uint64_t command_ns, interval_ns, timeout_ns;
-    uint32_t calls;
+    uint32_t calls, bunch; /* so many calls arrive together */
     uint32_t paused_nodes; /* the first ones */
 };
 
@@ -404,7 +404,7 @@ static void overload_check_light_load(struct overload *overload, const struct ov
 
     overload_reset_counts(overload);
     for (uint64_t step = 0, calls = 0; calls < load->calls; step++) {
-        for (; calls < load->calls && calls * load->interval_ns <= step * SIM_MS; calls++)
+        for (; calls < load->calls && calls / load->bunch * load->interval_ns <= step * SIM_MS; calls++)
             overload_begin_call(overload, OVERLOAD_GREEDY);
         overload_step(overload, step);
     }
@@ -424,11 +424,13 @@ static void overload_check_light_loads(struct overload *overload)
     const uint64_t path_ns = overload_path_ns(plan) + 2 * plan->overload.flush_ns;
     const uint64_t patient_ns = 2 * SIM_S + 4 * (path_ns + plan->overload.pause_ns);
     const struct overload_light loads[] = {
-        {"a burst of cheap commands", OVERLOAD_CHEAP_NS, 0, 200 * SIM_MS + 6 * path_ns, 100, 0},
-        {"a burst with 0.6 s of work", 8 * SIM_MS, 0, SIM_S + 6 * path_ns, 75, 0},
-        {"cheap commands beside queries", OVERLOAD_CHEAP_NS, 7 * SIM_MS, patient_ns, 500, 1},
-        {"cheap commands beside timers", OVERLOAD_CHEAP_NS, 7 * SIM_MS, patient_ns, 500, plan->nodes},
-        {"a load of 40 % beside timers", 4 * SIM_MS, 10 * SIM_MS, patient_ns, 800, plan->nodes},
+        {"a burst of cheap commands", OVERLOAD_CHEAP_NS, 0, 200 * SIM_MS + 6 * path_ns, 100, 1, 0},
+        {"a burst with 0.6 s of work", 8 * SIM_MS, 0, SIM_S + 6 * path_ns, 75, 1, 0},
+        {"a load of 40 % with short deadlines", 50 * SIM_MS, 500 * SIM_MS, 350 * SIM_MS + 6 * path_ns, 40, 4, 0},
+        {"commands that need much of their deadline", 300 * SIM_MS, 1500 * SIM_MS, 720 * SIM_MS + 6 * path_ns, 8, 2, 0},
+        {"cheap commands beside queries", OVERLOAD_CHEAP_NS, 7 * SIM_MS, patient_ns, 500, 1, 1},
+        {"cheap commands beside timers", OVERLOAD_CHEAP_NS, 7 * SIM_MS, patient_ns, 500, 1, plan->nodes},
+        {"a load of 40 % beside timers", 4 * SIM_MS, 10 * SIM_MS, patient_ns, 800, 1, plan->nodes},
     };
 
     overload_rest(overload, 0);

@@ -20,10 +20,12 @@
 
 #define PACER_COMMIT_NS_MAX (10000 * PACER_MS) /* a longer commit is an outage */
 #define PACER_PAUSE_NS_MAX  (1000 * PACER_MS)  /* a longer pause widens the budget no further */
+#define PACER_STRAIN_NS_MAX (1000 * PACER_MS)  /* half of this is an overload, whatever a call's deadline */
 
 enum {
     PACER_SHARE_PERCENT_MIN = 25,
     PACER_YIELD_PERCENT = 90, /* of the other nodes' recent use, a node leaves them this much */
+    PACER_LIGHT_PERCENT = 75, /* a load is light if it needs less of the state machine's time */
     PACER_UNKNOWN_MAX = 4,    /* so many commands of unknown cost fill a horizon */
     PACER_SAMPLES_MIN = 8,    /* a cost is the average of at least this many commands, if they fit into a horizon */
     PACER_GROWTH = 4,         /* a window is at most this many times the peak */
@@ -153,12 +155,15 @@ static void pacer_count_work(struct pacer *pacer, struct pacer_group *flow)
 {
     const struct pacer_cost *cost = pacer_cost_of(flow);
     const uint64_t weight_ns = pacer_weight_ns(pacer, cost);
+    const uint64_t known = cost->samples > 0 ? flow->pending : 0;
     const struct pacer_work work = {.pending_ns = flow->pending * weight_ns,
-                                    .known_ns = cost->samples > 0 ? flow->pending * weight_ns : 0,
+                                    .known_ns = known * weight_ns,
+                                    .full_ns = known * cost->average_ns,
                                     .waiting_ns = flow->queue_length * MAX(cost->average_ns, weight_ns)};
 
     pacer->work.pending_ns += work.pending_ns - flow->work.pending_ns;
     pacer->work.known_ns += work.known_ns - flow->work.known_ns;
+    pacer->work.full_ns += work.full_ns - flow->work.full_ns;
     pacer->work.waiting_ns += work.waiting_ns - flow->work.waiting_ns;
     flow->work = work;
 }
@@ -195,6 +200,29 @@ static uint64_t pacer_increase_ns(uint64_t before_ns, uint64_t after_ns)
     return after_ns - MIN(after_ns, before_ns);
 }
 
+/* The strain is the backlog that a somewhat slower state machine would have. Under a light load it keeps returning to
+ * zero, and under an overload it grows steadily. */
+static void pacer_update_strain(struct pacer *pacer, uint64_t busy_ns, uint64_t passed_ns)
+{
+    const uint64_t strain_ns = pacer->strain_ns + busy_ns;
+    const uint64_t relief_ns = passed_ns / 100 * PACER_LIGHT_PERCENT;
+
+    pacer->strain_ns = MIN(strain_ns - MIN(relief_ns, strain_ns), PACER_STRAIN_NS_MAX);
+}
+
+/* A long queue at this node shows an overload before the state machine has worked on it. */
+static uint64_t pacer_strain_ns(const struct pacer *pacer)
+{
+    const uint64_t queued_ns = pacer->work.known_ns + pacer->work.waiting_ns;
+    return pacer->strain_ns + queued_ns - MIN(queued_ns, PACER_BACKLOG_NS);
+}
+
+/* Whether the state machine has time to spare, as seen by a call with left_ns until its deadline. */
+static bool pacer_load_is_light(const struct pacer *pacer, uint64_t left_ns)
+{
+    return pacer_strain_ns(pacer) < MIN(left_ns, PACER_STRAIN_NS_MAX / 2);
+}
+
 /* All nodes feed one log, so each leaves the others nearly the part of the time that they have recently used. Taking
  * a little more makes the shares of busy nodes converge. */
 static void pacer_update_share(struct pacer *pacer, uint64_t command_ns, uint64_t passed_ns)
@@ -206,8 +234,12 @@ static void pacer_update_share(struct pacer *pacer, uint64_t command_ns, uint64_
     pacer->own_ns = pacer->own_ns / period_ms * kept_ms + pacer->unobserved_ns;
     pacer->unobserved_ns = 0;
 
+    /* Idle time is free for any node to use. Under strain there is none, even if most of the last second was idle. */
+    const uint64_t calm_ns = PACER_BACKLOG_NS - MIN(pacer_strain_ns(pacer), PACER_BACKLOG_NS);
+    const uint64_t period_ns = MAX(calm_ns * (PACER_SHARE_NS / PACER_BACKLOG_NS), pacer->horizon_ns);
+
     const uint64_t foreign_ns = pacer->total_ns - MIN(pacer->own_ns, pacer->total_ns);
-    const uint64_t foreign_percent = PACER_YIELD_PERCENT * foreign_ns / MAX(pacer->total_ns, pacer->horizon_ns);
+    const uint64_t foreign_percent = PACER_YIELD_PERCENT * foreign_ns / MAX(pacer->total_ns, period_ns);
     pacer->share_percent = MAX(100 - foreign_percent, PACER_SHARE_PERCENT_MIN);
 }
 
@@ -216,10 +248,12 @@ void pacer_observe(struct pacer *pacer, struct pacer_machine_time time, uint64_t
     if (pacer->observed_ns == 0) pacer->observed = time;
 
     const uint64_t command_ns = pacer_increase_ns(pacer->observed.command_ns, time.command_ns);
+    const uint64_t paused_ns = pacer_increase_ns(pacer->observed.pause_ns, time.pause_ns);
+    pacer_update_strain(pacer, command_ns + paused_ns, now_ns - pacer->observed_ns);
     pacer_update_share(pacer, command_ns, now_ns - pacer->observed_ns);
 
     /* A pause is added to the total at its end, so one observation sees all of it. */
-    const uint64_t pause_ns = MIN(pacer_increase_ns(pacer->observed.pause_ns, time.pause_ns), PACER_PAUSE_NS_MAX);
+    const uint64_t pause_ns = MIN(paused_ns, PACER_PAUSE_NS_MAX);
     if (pause_ns >= pacer->pause_ns || now_ns - pacer->paused_ns > PACER_PEAK_NS) {
         pacer->pause_ns = pause_ns;
         pacer->paused_ns = now_ns;
@@ -291,6 +325,11 @@ bool pacer_is_in_time(const struct pacer *pacer, const struct pacer_group *flow,
     const struct pacer_cost *cost = pacer_cost_of(flow);
     const bool is_old = flow->pending == 0 && pacer->observed_ns - cost->measured_ns > PACER_PEAK_NS;
     const uint64_t own_ns = cost->samples == 0 || is_old ? 0 : cost->average_ns;
+
+    /* Under a light load, the command takes nobody's place, and only has to fit. The weight of those before it is
+     * added as a margin, because an overload may be beginning. */
+    const uint64_t answer_ns = pacer->options.commit_ns + pacer->work.full_ns + own_ns;
+    if (pacer_load_is_light(pacer, left_ns) && answer_ns + pacer->work.known_ns <= left_ns) return true;
 
     /* The log also holds the other nodes' commands. Half of the time is kept as a margin. */
     return 100 * (pacer->work.known_ns + own_ns) <= pacer->share_percent * (left_ns / 2);
@@ -376,8 +415,10 @@ bool pacer_drains_in_time(const struct pacer *pacer, uint64_t left_ns, uint64_t 
     /* Costs predict nothing if commands wait for something other than the budget. */
     if (pacer_has_budget(pacer)) return false;
 
+    const uint64_t share_percent = pacer_load_is_light(pacer, left_ns) ? 100 : pacer->share_percent;
+    const uint64_t work_ns = 100 * (pacer->work.pending_ns + pacer->work.waiting_ns) / share_percent;
+
     /* A state machine that has stopped answering may stay silent for as long again. */
-    const uint64_t work_ns = 100 * (pacer->work.pending_ns + pacer->work.waiting_ns) / pacer->share_percent;
     return work_ns + (now_ns - pacer->answered_ns) <= left_ns / 4 * 3;
 }
 

@@ -38,6 +38,7 @@ struct pacer_cost {
 struct pacer_work {
     uint64_t pending_ns; /* of the pending commands */
     uint64_t known_ns;   /* the same without those of unknown cost, because a guess must reject nothing */
+    uint64_t full_ns;    /* as known_ns, but a long command counts with its whole cost */
     uint64_t waiting_ns; /* of one command for each waiter */
 };
 
@@ -99,6 +100,7 @@ struct pacer {
     struct pacer_machine_time observed;
     uint64_t unobserved_ns;       /* the cost of this node's commands since then */
     uint64_t total_ns, own_ns;    /* the cost of all nodes' commands, and of this node's; both fade within a second */
+    uint64_t strain_ns;           /* the backlog that a somewhat slower state machine would have */
     uint64_t pause_ns, paused_ns; /* the longest recent pause for timers and queries, and when it was seen */
 };
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_pacer.c - admission control in front of a model of the cluster: a command is committed after a fixed time, and
  * then applied in order. The simulator adds deadlines, real nodes and faults. */
+#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
@@ -24,6 +25,7 @@ struct load {
     uint64_t unsent, in_flight_max;
     uint64_t left_ns; /* the deadline of each command; 0 = none */
     uint64_t answered, rejected;
+    uint64_t late; /* commands that were admitted, but missed their deadline */
 };
 
 static struct model {
@@ -94,6 +96,7 @@ static void send_commands(struct load *load)
         load->unsent--;
         model.idle_ns = MAX(model.idle_ns, model.now_ns + model.commit_ns) + load->cost_ns;
         model.backlog_ns_max = MAX(model.backlog_ns_max, model.idle_ns - model.now_ns);
+        if (load->left_ns != 0 && model.idle_ns - model.now_ns > load->left_ns) load->late++;
         model.log[model.end % LOG_MAX].load = load;
         model.log[model.end % LOG_MAX].cost_ns = load->cost_ns;
         model.log[model.end++ % LOG_MAX].applied_ns = model.idle_ns;
@@ -329,6 +332,76 @@ TEST_LOOP(burst_with_short_deadlines_after_a_light_load_is_served, 0, 2)
     ck_assert_uint_ge(load->answered, 60);
 }
 
+TEST_LOOP(command_that_needs_much_of_its_deadline_is_served_under_a_light_load, 0, 4)
+{
+    const uint64_t cost_ns = _i % 2 == 0 ? 100 * MS : 300 * MS, other_per_second = _i < 2 ? 0 : 15;
+    open_model(2 * MS);
+    open_load(0, 0, 0, UINT64_MAX)->in_flight_max = 1;
+    struct load *load = open_load(1, 0, cost_ns, 0), *other = open_load(2, 1, 20 * MS, 0);
+    load->left_ns = 500 * MS;
+
+    for (unsigned i = 0; i < 10; i++) {
+        load->unsent++;
+        offer_for(other, other_per_second, 1000);
+    }
+    ck_assert_uint_eq(load->rejected + load->late + load->unsent, 0);
+}
+
+TEST(random_arrivals_with_short_deadlines_at_several_nodes_are_served)
+{
+    unsigned short seed[3] = {1};
+    open_model(2 * MS);
+    for (unsigned i = 0; i < NODES; i++) open_load(i, i, 50 * MS, 0)->left_ns = 400 * MS;
+
+    /* Eight commands per second need 40 % of the time. */
+    for (unsigned step = 0; step < 60000; step++) {
+        if (erand48(seed) < 0.008) model.loads[nrand48(seed) % NODES].unsent++;
+        run_for(1);
+    }
+    for (unsigned i = 0; i < NODES; i++) ck_assert_uint_eq(model.loads[i].rejected + model.loads[i].late, 0);
+}
+
+TEST(node_leaves_the_others_only_the_time_that_they_use)
+{
+    open_model(2 * MS);
+    struct load *other = open_load(0, 1, 10 * MS, 0);
+    offer_for(other, 30, 3000);
+    ck_assert_uint_ge(model.pacers[0].share_percent, 70);
+
+    other->unsent = UINT64_MAX;
+    run_for(500);
+    ck_assert_uint_eq(model.pacers[0].share_percent, 25);
+}
+
+TEST(long_queue_shows_an_overload_before_it_is_applied)
+{
+    open_model(100 * MS);
+    struct load *load = open_load(0, 0, 10 * MS, 0), *other = open_load(1, 1, 10 * MS, 0);
+    load->unsent = 1;
+    offer_for(other, 30, 3000);
+    ck_assert_uint_ge(load->pacer->share_percent, 70);
+
+    load->unsent = 50;
+    run_for(50);
+    ck_assert_uint_eq(load->answered, 0);
+    ck_assert_uint_le(load->pacer->share_percent, 40);
+}
+
+TEST_LOOP(overload_with_short_deadlines_soon_admits_only_commands_that_are_in_time, 0, NODES)
+{
+    const unsigned nodes = (unsigned)_i + 1;
+    open_model(2 * MS);
+    for (unsigned i = 0; i < nodes; i++) open_load(i, i, 10 * MS, 0)->left_ns = 80 * MS;
+
+    for (unsigned step = 0; step < 1000; step++) {
+        if (step == 100) model.loads[0].late = model.loads[1].late = 0;
+        for (unsigned i = 0; i < nodes; i++) model.loads[i].unsent++;
+        run_for(5);
+    }
+    ck_assert_uint_eq(model.loads[0].late + model.loads[1].late, 0);
+    ck_assert_uint_ge(model.time.command_ns, 4900 * MS);
+}
+
 TEST(one_long_command_does_not_make_cheap_ones_too_late)
 {
     open_model(70 * MS);
@@ -377,4 +450,18 @@ TEST(queue_drains_in_time_only_if_it_is_short_and_moves)
 
     for (unsigned i = 20; i < 40; i++) pacer_wait(load->pacer, &load->flow, &waiters[i], false);
     ck_assert(!pacer_drains_in_time(load->pacer, 500 * MS, model.now_ns));
+}
+
+TEST(short_queue_under_a_light_load_drains_at_full_speed)
+{
+    open_model(MS);
+    struct load *load = open_load(0, 0, 50 * MS, 1), *other = open_load(1, 1, 50 * MS, 0);
+    offer_for(other, 8, 2000);
+    other->unsent += 4;
+    run_for(300);
+    ck_assert_uint_le(load->pacer->share_percent, 50);
+
+    load->unsent = 3;
+    run_for(60);
+    ck_assert(pacer_drains_in_time(load->pacer, 250 * MS, model.now_ns));
 }
