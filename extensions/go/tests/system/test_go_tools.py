@@ -179,7 +179,7 @@ class Builds(Project):
 
 class UnitTests(Project):
     def test_the_package_drives_calls_timers_and_jobs_and_names_mistakes(self):
-        shutil.copytree(FIXTURES, self.root, dirs_exist_ok=True)
+        shutil.copytree(FIXTURES, self.root, ignore=shutil.ignore_patterns("protobuf_order.go"), dirs_exist_ok=True)
         self.change("my_shop.proto", "  rpc ", "  rpc Follow(AccountRequest) returns (stream AccountBalance);\n  rpc ")
         self.shell(BUILD)
         self.shell("go vet ./...")
