@@ -4,7 +4,7 @@
 
 use crate::ffi::{self, lockstep_bytes, lockstep_job, lockstep_state};
 use crate::{
-    borrow, borrow_text, c_text, lend, Job, Machine, Method, Page, Refusal, Result, Service, State, View, Work,
+    borrow, borrow_text, c_text, lend, Job, Machine, Method, Page, Result, Service, State, View, Work,
 };
 use crate::{panics, schema};
 use std::alloc::{GlobalAlloc, Layout, System};

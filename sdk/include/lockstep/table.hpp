@@ -182,6 +182,9 @@ inline void require(bool has_succeeded)
     if (!has_succeeded) throw Error(LOCKSTEP_GRPC_ABORTED, "a table operation has failed");
 }
 
+template <class T, class First, class Second>
+concept OneOf = std::same_as<T, First> || std::same_as<T, Second>;
+
 /* An int if any of the forwarded arguments is a temporary of a class that is derived from Spec. */
 template <class Spec, class... Arguments>
 using IfAnyTemporary = std::enable_if_t<(std::is_base_of_v<Spec, Arguments> || ...), int>;
@@ -312,9 +315,8 @@ public:
     using PageOf = Page<std::conditional_t<items == kWithIds, Pair, Row>>;
 
     /* The name is followed by the indexes, and perhaps by kEmitChanges. */
-    template <class... Parts>
-    requires((std::same_as<Parts, Index<Row>> ||
-              std::same_as<Parts, Feed>)&&...) constexpr explicit Table(const char *its_name, const Parts &...parts)
+    template <detail::OneOf<Index<Row>, Feed>... Parts>
+    constexpr explicit Table(const char *its_name, const Parts &...parts)
         : lockstep_table_spec{its_name, nullptr, decode_row, release_row, {}, find_row_type}
     {
         static_assert((0 + ... + std::same_as<Parts, Index<Row>>) <= LOCKSTEP_INDEXES_MAX, "too many indexes");
