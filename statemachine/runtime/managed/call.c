@@ -48,26 +48,7 @@ static struct managed *managed_of_call(struct managed_call *call)
     return (struct managed *)((uintptr_t)call - offsetof(struct managed, call));
 }
 
-/* --- failures --- */
-
-void managed_call_refuse(struct managed_call *call, int code, const char *format, ...)
-{
-    if (call->failure != 0) return;
-
-    va_list arguments;
-    va_start(arguments, format);
-    call->reply_bytes = (size_t)vsnprintf(call->reply, sizeof call->reply, format, arguments);
-    va_end(arguments);
-    call->failure = code;
-}
-
-/* Running out of memory overrides an earlier rejection, and becomes a fault. A replica with more memory could reach
- * a different result, so answering would make the replicas diverge. */
-void managed_call_fail_no_memory(struct managed_call *call)
-{
-    call->failure = 0;
-    managed_call_refuse(call, LOCKSTEP_ENOMEM, "out of memory");
-}
+/* --- checks --- */
 
 /* Check a size against its limits, and reject the call if it is outside them. `what` names the object in the error. */
 static bool managed_call_allows_size(struct managed_call *call, const char *what, size_t bytes, size_t least,

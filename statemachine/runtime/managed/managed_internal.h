@@ -141,13 +141,6 @@ struct lockstep_state *managed_call_begin(struct managed_call *call, const struc
 /* The same for a read-only call that answers a client. The host may interrupt it (H9). */
 struct lockstep_state *managed_call_begin_query(struct managed_call *call, const struct lockstep_command *asker);
 
-/* Let the call fail with this code and reply, unless it has failed already. */
-__attribute__((format(printf, 3, 4))) void managed_call_refuse(struct managed_call *call, int code, const char *format,
-                                                               ...);
-
-/* The same for a lack of memory, which overrides an earlier rejection. */
-void managed_call_fail_no_memory(struct managed_call *call);
-
 /* Whether the call may change the state. If not, reject it, and name the function of state.h that it has called. */
 bool managed_call_allows_change(struct managed_call *call, const char *function);
 
@@ -173,6 +166,15 @@ void managed_call_add_events(struct managed_call *call, struct slice bytes);
 
 /* Tells the node's watchdog that the call is not hung. */
 void managed_call_progresses(const struct managed_call *call);
+
+/* --- failure.c --- */
+
+/* Let the call fail with this code and reply, unless it has failed already. */
+__attribute__((format(printf, 3, 4))) void managed_call_refuse(struct managed_call *call, int code, const char *format,
+                                                               ...);
+
+/* The same for a lack of memory, which overrides an earlier rejection. */
+void managed_call_fail_no_memory(struct managed_call *call);
 
 /* --- budget.c --- */
 

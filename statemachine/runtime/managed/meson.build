@@ -4,6 +4,7 @@ managed_sources = files(
   'call.c',
   'delivery.c',
   'exceptions.c',
+  'failure.c',
   'ids.c',
   'managed.c',
   'migration.c',
