@@ -17,7 +17,8 @@
 
 #include "statemachine/runtime/managed/managed_internal.h"
 
-enum { TICK_CHANGES_MAX = 4096 }; /* a tick begins no further work after this many changes */
+/* A tick begins no further work after this many changes, or accesses. */
+enum { TICK_CHANGES_MAX = 4096, TICK_ACCESSES_MAX = LOCKSTEP_BUDGET_DEFAULT / 4 };
 
 /* A timer with this prefix makes a step of a backfill, for example in TypeScript, and then sets itself again. Behind a
  * backlog of timers that wait for its index, it would hardly ever fire. So it gets a turn after every few of them. */
@@ -150,6 +151,7 @@ static int delivery_call(struct managed *managed, const struct delivery *deliver
     /* Only a delivery may return this code. As the call's failure, it is not taken for an invalid result. */
     if (returned == LOCKSTEP_PENDING && call->failure == 0) call->failure = returned;
     if (returned == 0) managed_check_quota(managed, before_bytes, growth);
+    if (call->default_budget != BUDGET_UNLIMITED) managed->tick_accesses += managed_budget_used(call);
     const int result = managed_call_end(call, returned, managed->events);
 
     /* A negative result ends the process, and the node counts that. */
@@ -199,7 +201,9 @@ static bool delivery_settle(struct managed *managed, struct delivery *delivery, 
 
 static bool managed_tick_has_budget(struct background *b)
 {
-    return managed_of(b)->call.change_count - managed_of(b)->tick_first_change < TICK_CHANGES_MAX;
+    const struct managed *managed = managed_of(b);
+    return managed->call.change_count - managed->tick_first_change < TICK_CHANGES_MAX &&
+           managed->tick_accesses < TICK_ACCESSES_MAX;
 }
 
 static bool managed_tick_find_work(struct background *b, uint64_t *ret_mark)
@@ -293,6 +297,7 @@ void managed_tick(struct managed *managed, bool follows_skip)
 
     const struct search before = managed->counts.search;
     managed->tick_first_change = managed->call.change_count;
+    managed->tick_accesses = 0;
     background_tick(&managed->background, follows_skip);
 
     const struct search *search = &managed->counts.search;

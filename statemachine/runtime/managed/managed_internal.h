@@ -81,6 +81,7 @@ struct managed {
     /* The current command. */
     const struct lockstep_command *command;
     uint64_t tick_first_change;    /* call.change_count when the tick began */
+    uint64_t tick_accesses;        /* of the timers and answers of this tick */
     uint32_t work_before_backfill; /* in this tick, until the timer of a backfill is next */
 
     bool has_deferred_events; /* there are rows of the type MANAGED_ROW_EVENTS */
@@ -203,6 +204,12 @@ bool managed_budget_overrun(struct managed_call *call);
 static inline void managed_budget_set(struct managed_call *call, int64_t budget)
 {
     call->budget = call->budget_left = budget;
+}
+
+/* The cost of the open call so far. */
+static inline uint64_t managed_budget_used(const struct managed_call *call)
+{
+    return (uint64_t)call->budget - (uint64_t)call->budget_left;
 }
 
 static inline bool managed_budget_is_exceeded(const struct managed_call *call)

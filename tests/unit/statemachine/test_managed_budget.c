@@ -106,15 +106,26 @@ TEST(queries_init_and_convert_have_no_budget)
 
 TEST(each_timer_has_a_budget_of_its_own_and_becomes_a_dead_letter_beyond_it)
 {
+    reopen_with_budget(100);
     says("timer A 5000, timer B 5000", 0, "");
-    tick_at(5000, "read 100000 a");
-    ck_assert_uint_eq(figures().dead_letters, 0);
+    tick_at(5000, "read 100 a");
+    ck_assert_str_eq(events, "A= B= ");
 
     says("timer C 6000, timer d 6000", 0, "");
-    tick_at(6000, "read 100001 a");
+    tick_at(6000, "read 101 a");
     ck_assert_uint_eq(figures().dead_letters, 1);
     ck_assert_ptr_nonnull(strstr(events, "d= "));
     ck_assert_ptr_nonnull(strstr(shown(NOTATION_QUERY, ".dead-letters"), "more than its budget"));
+}
+
+TEST(a_tick_leaves_timers_to_the_next_once_they_have_read_much) /* MS13 */
+{
+    says("timer A 5000, timer B 5000, timer C 5000", 0, "");
+    tick_at(5000, "read 12500 a");
+    ck_assert_str_eq(events, "A= B= ");
+
+    tick_at(5001, "read 12500 a");
+    ck_assert_str_eq(events, "C= ");
 }
 
 TEST(the_host_learns_of_a_call_that_has_used_over_half_of_its_budget)
