@@ -154,13 +154,16 @@ static void *guard_scratch(struct lockstep_state *state, size_t bytes)
 
 static bool guard_get(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
 {
-    /* The handler's key may not outlive this function, so look up the map's own copy of the key. */
+    /* The handler's key may not outlive this function, so look up the map's own copy of the key. That goes past the
+     * runtime, which would charge it to the call's budget. */
+    struct lockstep_map *map = state->host->map;
     static struct lockstep_range pair;
     pair = (struct lockstep_range){.from = key};
 
     shared_position_note_read(&guard.shared_position, key);
     bool exists = guard.real->get(state, key, ret_value);
-    if (exists && ret_value != NULL && guard.real->next(state, &pair)) *ret_value = guard_copy(pair.key, pair.value);
+    if (exists && ret_value != NULL && map->next(map, MAP_AUTHOR_KEYSPACE, &pair))
+        *ret_value = guard_copy(pair.key, pair.value);
     guard_fill_stack();
     return exists;
 }

@@ -167,6 +167,7 @@ pub struct lockstep_state {
     pub command: *const lockstep_command,
     pub host: *const lockstep_host,
     pub call: *mut lockstep_call,
+    pub must_return: bool,
 }
 
 #[repr(C)]

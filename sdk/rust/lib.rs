@@ -209,6 +209,7 @@ pub struct View {
 impl View {
     /// The value of a key. The bytes stay as they are, even if the key is overwritten or deleted meanwhile.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&[u8]> {
+        self.unwind_if_over_budget();
         let mut value = NO_BYTES;
         unsafe { (self.calls().get)(self.raw, lend(key.as_ref()), &mut value).then(|| borrow(value)) }
     }
@@ -313,6 +314,13 @@ impl View {
             .map_or(false, |poll| unsafe { poll(host.context) } != 0)
     }
 
+    /// End a call whose accesses no longer work. The runtime has recorded the reason, which overrides this panic.
+    fn unwind_if_over_budget(&self) {
+        if unsafe { (*self.raw).must_return } && !std::thread::panicking() {
+            std::panic::resume_unwind(Box::new("the call has exceeded its budget"));
+        }
+    }
+
     fn calls(&self) -> &lockstep_state_calls {
         unsafe { &*(*self.raw).calls }
     }
@@ -354,6 +362,7 @@ impl State {
     /// Set the value of a key. A key has 1 to 4,096 bytes, and a value up to 2 MiB. Nothing of the old value is
     /// kept, so use [`update`](Self::update) to change a message.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        self.unwind_if_over_budget();
         unsafe { (self.calls().put)(self.raw, lend(key.as_ref()), lend(value.as_ref())) }
     }
 
@@ -402,6 +411,7 @@ impl State {
 
     /// Remove a key, and return whether it existed.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> bool {
+        self.unwind_if_over_budget();
         unsafe { (self.calls().remove)(self.raw, lend(key.as_ref())) }
     }
 
@@ -413,6 +423,7 @@ impl State {
     /// Set a timer: [`Machine::on_timer`] receives this name and these bytes once, at this log time or later. A timer
     /// of the same name is replaced. A name has 1 to 1,024 bytes, and a timer holds up to 64 KiB.
     pub fn set_timer(&self, name: impl AsRef<[u8]>, time_ns: u64, bytes: impl AsRef<[u8]>) {
+        self.unwind_if_over_budget();
         unsafe { (self.calls().timer_set)(self.raw, lend(name.as_ref()), time_ns, lend(bytes.as_ref())) }
     }
 

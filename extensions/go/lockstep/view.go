@@ -88,6 +88,7 @@ func (v *View) mustBeOpen() {
 	if *C.go_current.abandoned != 0 {
 		panic(abort{errAbandoned})
 	}
+	abortUnless(!bool(C.go_current.state.must_return)) // the call is far beyond its budget
 	keepMemoryLimitFresh()
 }
 

@@ -182,6 +182,7 @@ struct lockstep_state {
     const struct lockstep_command *command;
     const struct lockstep_host *host; /* for log() and metric() */
     struct lockstep_call *call;       /* in a query of a service (lockstep/service.h): its step; otherwise NULL */
+    bool must_return;                 /* the call is far beyond its budget; see lockstep_allow() */
 };
 
 #ifdef __cpp_exceptions
@@ -374,12 +375,14 @@ static inline uint64_t lockstep_write_bytes_max(const struct lockstep_state *sta
 /* Raise the budget of this call to at least `budget`, and lift its CPU limit. Call this before the work. All other
  * calls wait meanwhile, so prefer to split large work into batches.
  *
- * Each get, put, deletion, count or step of a scan costs 1, also for an index entry, plus 1 for each KiB of its value.
- * A command, timer or answer that exceeds its budget is rejected with LOCKSTEP_BAD_SIZE on all replicas. Its scans then
- * end. If it continues for another 10,000, lockstep_get() sets the value but returns false, and changes are ignored.
+ * Each get, put, deletion, count or step of a scan costs 1, also for an index entry, plus 1 for each KiB that it finds or
+ * stores. A command, timer or answer that exceeds its budget is rejected with LOCKSTEP_BAD_SIZE on all replicas. Its
+ * scans then end. If it continues for another 10,000, state->must_return is set: lockstep_get() sets the value but
+ * returns false, counts are 0, and changes are ignored. C++, Rust and Go then unwind the call.
  *
  * A command, timer or answer that uses LOCKSTEP_CPU_LIMIT_MS_DEFAULT of CPU time counts as a crash. So does a query that
- * uses as much without any access to the state. Queries have no budget, and other calls have neither limit. */
+ * uses as much without any access to the state, or after its client has left. Queries have no budget, and other calls
+ * have neither limit. */
 static inline void lockstep_allow(struct lockstep_state *state, uint64_t budget)
 {
     state->calls->allow(state, budget);

@@ -26,6 +26,7 @@
 
 #include <climits>
 #include <concepts>
+#include <exception>
 #include <initializer_list>
 #include <iterator>
 #include <memory>
@@ -416,6 +417,26 @@ private:
 
 /* --- managed state machines --- */
 
+namespace detail
+{
+
+/* End a call whose accesses no longer work. The runtime has recorded the reason, which overrides this one. */
+inline void unwind_if_over_budget(const lockstep_state *state)
+{
+    if (state->must_return && std::uncaught_exceptions() == 0)
+        throw Error(LOCKSTEP_GRPC_ABORTED, "the call has exceeded its budget");
+}
+
+/* Return the result of an access, unless it may be false because of the budget. */
+template <class Result>
+Result within_budget(const lockstep_state *state, Result result)
+{
+    unwind_if_over_budget(state);
+    return result;
+}
+
+} // namespace detail
+
 /* The first argument of a handler. Pass it by value. It converts to the pointer that the functions of state.h take. */
 class State
 {
@@ -440,15 +461,26 @@ public:
     std::optional<T> get(std::string_view key) const
     {
         lockstep_bytes value;
-        if (!lockstep_get(state_, bytes(key), &value)) return std::nullopt;
+        if (!detail::within_budget(state_, lockstep_get(state_, bytes(key), &value))) return std::nullopt;
         return detail::load<T>(value, "the value of ", key);
     }
 
-    bool contains(std::string_view key) const { return lockstep_get(state_, bytes(key), nullptr); }
-    void put(std::string_view key, const Value &value) const { lockstep_put(state_, bytes(key), value.bytes()); }
+    bool contains(std::string_view key) const
+    {
+        return detail::within_budget(state_, lockstep_get(state_, bytes(key), nullptr));
+    }
+
+    void put(std::string_view key, const Value &value) const
+    {
+        lockstep_put(state_, bytes(key), value.bytes());
+        detail::unwind_if_over_budget(state_);
+    }
 
     /* Delete a key, and return whether it existed. */
-    bool erase(std::string_view key) const { return lockstep_delete(state_, bytes(key)); }
+    bool erase(std::string_view key) const
+    {
+        return detail::within_budget(state_, lockstep_delete(state_, bytes(key)));
+    }
 
     /* Name the keys that you will probably use next, as with lockstep_prefetch_keys(). This only affects speed. */
     void prefetch(std::span<const std::string_view> keys) const
@@ -474,7 +506,7 @@ public:
     {
         const lockstep_range range = {bytes(keys.prefix), bytes(keys.from), bytes(keys.to), keys.reverse,
                                       bytes(keys.after)};
-        return lockstep_count(state_, &range);
+        return detail::within_budget(state_, lockstep_count(state_, &range));
     }
 
     /* Append to the reply, and return 0: return state.reply(response); */
@@ -514,6 +546,7 @@ public:
     void set_timer(std::string_view name, uint64_t due_ns, const Value &data = "") const
     {
         lockstep_timer_set(state_, bytes(name), due_ns, data.bytes());
+        detail::unwind_if_over_budget(state_);
     }
 
     /* Cancel a timer, and return whether it existed. */

@@ -333,7 +333,7 @@ public:
     std::optional<Row> get(State state, std::string_view id) const
     {
         lockstep_bytes row;
-        if (!lockstep_table_get(state, this, bytes(id), &row)) return std::nullopt;
+        if (!detail::within_budget(state, lockstep_table_get(state, this, bytes(id), &row))) return std::nullopt;
         return detail::load<Row>(row, "the row ", id);
     }
 
@@ -347,7 +347,7 @@ public:
 
     bool contains(State state, std::string_view id) const
     {
-        return lockstep_table_get(state, this, bytes(id), nullptr);
+        return detail::within_budget(state, lockstep_table_get(state, this, bytes(id), nullptr));
     }
 
     /* Insert or replace a row, and update its indexes. A row that could not be read again fails the call; see

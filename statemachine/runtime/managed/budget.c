@@ -64,28 +64,54 @@ void managed_allow(struct lockstep_state *state, uint64_t budget)
     call->budget = total;
 }
 
+void managed_budget_begin_query(struct managed_call *call)
+{
+    const struct lockstep_host *host = call->interface.host;
+    if (call->cpu_limit_ms == 0) {
+        managed_budget_set(call, BUDGET_UNLIMITED);
+        return;
+    }
+
+    managed_budget_set(call, BUDGET_OF_QUERY);
+    call->abandoned = LOCKSTEP_HAS(host, abandoned) ? host->abandoned(host->context) : nullptr;
+}
+
+static void managed_budget_report(const struct managed_call *call)
+{
+    const struct lockstep_host *host = call->interface.host;
+    if (LOCKSTEP_HAS(host, report_budget))
+        host->report_budget(host->context, managed_budget_used(call), (uint64_t)call->budget);
+}
+
 bool managed_budget_overrun(struct managed_call *call)
 {
-    /* A query has nothing to spend. Each of its accesses comes here, and shows that it is no loop without any. */
+    /* A query has nothing to spend, so each of its accesses comes here. They excuse it only while a client waits. */
     if (call->budget == BUDGET_OF_QUERY) {
-        managed_limit_cpu(call, call->cpu_limit_ms);
+        if (call->abandoned == nullptr || *call->abandoned == 0) managed_limit_cpu(call, call->cpu_limit_ms);
         return true;
     }
 
+    /* The call may never return now. So restore a lifted CPU limit, and let `status` show the real cause. */
+    if (call->failure == 0) {
+        managed_limit_cpu(call, call->cpu_limit_ms);
+        managed_budget_report(call);
+        call->progress_left = 0;
+    }
+
     managed_call_refuse(call, LOCKSTEP_BAD_SIZE,
-                        "this call needs more than its budget of %" PRId64 " accesses to the state; do less in one "
-                        "call, or let the handler raise its budget with lockstep_allow(), allow() or Allow()",
+                        "this call needs more than its budget of %" PRId64 " accesses to the state, where each KiB of "
+                        "a value counts as one more; do less in one call, or let the handler raise its budget with "
+                        "lockstep_allow(), allow() or Allow()",
                         call->budget);
     if (call->budget_left >= -BUDGET_GRACE) return true;
 
     call->may_change = false;
+    call->interface.must_return = true;
     return false;
 }
 
-void managed_budget_report(const struct managed_call *call)
+void managed_budget_end_costly(struct managed_call *call)
 {
-    const struct lockstep_host *host = call->interface.host;
-    if (call->budget == BUDGET_OF_QUERY || !LOCKSTEP_HAS(host, report_budget)) return;
-
-    host->report_budget(host->context, (uint64_t)call->budget - (uint64_t)call->budget_left, (uint64_t)call->budget);
+    call->interface.must_return = false;
+    if (call->budget != BUDGET_OF_QUERY) managed_budget_report(call);
 }

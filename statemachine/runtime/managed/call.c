@@ -215,10 +215,10 @@ static bool managed_next(struct lockstep_state *state, struct lockstep_range *ra
 uint64_t managed_call_count(struct managed_call *call, enum managed_keyspace keyspace,
                             const struct lockstep_range *range)
 {
-    if (call->failure != 0) return 0;
+    /* Just beyond the budget, the author may still divide by the count. */
+    if (call->failure != 0 && !managed_budget_is_exceeded(call)) return 0;
 
-    (void)managed_budget_spend(call, 0);
-    return call->map->count(call->map, keyspace, range);
+    return managed_budget_spend(call, 0) ? call->map->count(call->map, keyspace, range) : 0;
 }
 
 static uint64_t managed_count(struct lockstep_state *state, const struct lockstep_range *range)
@@ -508,7 +508,7 @@ struct lockstep_state *managed_call_begin_query(struct managed_call *call, const
     call->pairs_until_poll = 0;
     struct lockstep_state *state = managed_call_begin(call, asker, false);
 
-    managed_budget_set(call, call->cpu_limit_ms != 0 ? BUDGET_OF_QUERY : BUDGET_UNLIMITED);
+    managed_budget_begin_query(call);
     return state;
 }
 
@@ -558,7 +558,7 @@ int managed_call_end(struct managed_call *call, int returned, struct lockstep_re
     int result = call->failure != 0 ? call->failure : returned;
     call->is_open = false;
 
-    if (call->budget_left < call->budget >> 1) managed_budget_report(call);
+    if (call->budget_left < call->budget >> 1) managed_budget_end_costly(call);
     managed_budget_set(call, BUDGET_UNLIMITED);
 
     /* Only a rejection is undone. After a fault the state is discarded anyway. */

@@ -65,6 +65,7 @@ struct managed_call {
     uint64_t change_count;   /* since the start; a change counts once more for each KiB */
     uint64_t written_bytes;  /* by this call (MS17) */
     size_t pairs_until_poll; /* lockstep_next() finds so many more pairs before it polls the host (H9) */
+    const volatile uint8_t *abandoned; /* with BUDGET_OF_QUERY: from the host; may be NULL */
     struct buffer events;
     struct scratch_chunk *scratch_chunks; /* from malloc, the newest first */
     size_t scratch_used_bytes, reply_bytes;
@@ -195,8 +196,10 @@ void managed_limit_cpu(const struct managed_call *call, uint32_t ms);
 /* Let enough of the call's changes count as progress to rewrite the whole map. */
 void managed_budget_allow_progress(struct managed_call *call);
 
-/* Tell the host how much of its budget the open call has used. */
-void managed_budget_report(const struct managed_call *call);
+void managed_budget_begin_query(struct managed_call *call);
+
+/* The open call ends with less than half of its budget left. */
+void managed_budget_end_costly(struct managed_call *call);
 
 /* The part of managed_budget_spend() for a call that has nothing left. */
 bool managed_budget_overrun(struct managed_call *call);

@@ -41,7 +41,9 @@ fn apply(state: &State, command: &[u8]) -> Result {
         ["put", key] => state.put(key, ""),
         ["exceed", budget] => {
             state.allow(budget.parse().unwrap());
-            (0..200_000).for_each(|_| _ = state.get("absent"));
+            loop {
+                state.put("key", "");
+            }
         }
         ["delete", key] => write!(state, "{}", state.delete(key))?,
         ["move", prefix, to] => {

@@ -12,7 +12,7 @@
 extern const struct lockstep_managed scripted;
 extern const struct lockstep_managed least; /* has only apply() */
 extern const char *tick_script, *init_script, *convert_script;
-extern unsigned script_turns; /* of the verb `walk` */
+extern unsigned script_turns; /* of the verbs that loop without end */
 
 extern struct lockstep_machine table;
 extern struct direct machine;

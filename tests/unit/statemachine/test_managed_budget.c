@@ -57,12 +57,39 @@ TEST_LOOP(each_access_costs_one_and_one_more_for_each_kib, 0, sizeof costs / siz
     ck_assert_int_eq(direct_say(&machine, script), 0);
 }
 
-TEST(a_loop_over_lookups_ends_but_a_lookup_just_beyond_the_budget_succeeds)
+static const struct {
+    const char *script;
+    unsigned turns;
+} loops[] = {{"walk a", 110000}, {"counts", 110000}, {"flood a", 110001}};
+
+TEST_LOOP(a_loop_ends_but_accesses_just_beyond_the_budget_succeed, 0, sizeof loops / sizeof *loops)
 {
     says("put a 1", 0, "");
-    script_turns = 0;
-    expect_over_budget("walk a", 100000);
-    ck_assert_uint_eq(script_turns, 110000);
+    for (unsigned round = 0; round < 2; round++) {
+        script_turns = 0;
+        expect_over_budget(loops[_i].script, 100000);
+        ck_assert_uint_eq(script_turns, loops[_i].turns);
+    }
+}
+
+TEST(a_call_beyond_its_raised_budget_has_the_cpu_limit_again)
+{
+    expect_over_budget("allow 150000, read 150001 a", 150000);
+    ck_assert_uint_eq(machine.cpu_limit_ms, 2000);
+}
+
+static const volatile uint8_t *always_abandoned(void *context)
+{
+    static const uint8_t yes = 1;
+    (void)context;
+    return &yes;
+}
+
+TEST(the_accesses_of_an_abandoned_query_do_not_restart_its_cpu_time)
+{
+    machine.host.abandoned = always_abandoned;
+    asked("read 5 a", 0, "");
+    ck_assert_uint_eq(machine.cpu_restarts, 0);
 }
 
 TEST(an_exception_beyond_the_budget_is_not_reported_as_a_bug)

@@ -293,9 +293,19 @@ uint64_t table_scan_count(struct lockstep_state *state, struct lockstep_scan *sc
     if (!scan_may_be_stale(managed, scan_state_of(scan)->writes, &index))
         return managed_call_count(&managed->call, scan_keyspace(scan), &scan->position);
 
+    /* The author cannot foresee a sweep, so visiting each entry must not exhaust the limits of the call. */
+    struct managed_call *call = &managed->call;
+    if (!managed_budget_spend(call, 0)) return 0;
+
+    const int64_t budget_left = call->budget_left;
+    call->budget_left = BUDGET_UNLIMITED;
+    managed_limit_cpu(call, 0);
+
     uint64_t count = 0;
-    for (struct lockstep_range rest = scan->position; managed_call_next(&managed->call, MANAGED_ROWS, &rest);)
+    for (struct lockstep_range rest = scan->position; managed_call_next(call, MANAGED_ROWS, &rest);)
         count += entry_is_stale(managed, &index, &rest) ? 0 : 1;
+
+    call->budget_left = budget_left;
     return count;
 }
 

@@ -60,8 +60,8 @@ func apply(tx *lockstep.Tx, command []byte) ([]byte, error) {
 		}
 	case "exceed":
 		tx.Allow(uint64(number(first)))
-		for range 200_000 {
-			tx.Has("absent")
+		for {
+			tx.Put("key", nil)
 		}
 	case "untag":
 		users.Put(tx, first, &pb.User{Tags: []string{}})
