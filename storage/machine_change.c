@@ -100,9 +100,10 @@ struct fault_text fault_text(struct machine_fault fault)
      * machine rather than the disk, and a managed state machine has no restore() to name. */
     struct fault_text ret;
     if (fault_is_cpu_limit(fault))
-        snprintf(ret.text, sizeof ret.text,
-                 "%s reached its CPU limit of %g s, which lockstep_allow() or cpu_limit_ms can raise", call,
-                 fault.detail / 1000.0);
+        snprintf(
+            ret.text, sizeof ret.text,
+            "%s reached its CPU limit of %g s, which lockstep_allow() can raise, or cpu_limit_ms in a plain machine",
+            call, fault.detail / 1000.0);
     else if (cause->detail == DETAIL_NONE)
         snprintf(ret.text, sizeof ret.text, "%s %s", call, cause->text);
     else if (fault.cause == CAUSE_STATE && fault.detail == LOCKSTEP_ECORRUPT)

@@ -10,6 +10,7 @@
 
 #include <errno.h>
 #include <stdlib.h>
+#include <sys/time.h>
 #include <unwind.h>
 
 #include "statemachine/runner/internal.h"
@@ -187,6 +188,32 @@ void crash_watch(struct channel_board *board, const struct plugin *plugin, char 
 void crash_watch_runner(struct runner *runner)
 {
     watched.runner = runner;
+}
+
+/* Handle the end of an interval of user CPU time in a rehearsal. */
+static void crash_on_cpu_interval(int number)
+{
+    static uint64_t signs_of_life;
+    const struct channel_board *board = watched.board;
+    const uint64_t before = signs_of_life;
+    signs_of_life = board->call_progress + board->cpu_restarts;
+
+    const bool has_own_limit = board->own_cpu_limit_call == channel_call_id(board);
+    if (signs_of_life != before || (has_own_limit && board->own_cpu_limit_ms != board->cpu_limit_ms)) return;
+
+    /* A confined process cannot send itself a signal, so the timer ends it. */
+    if (watched.plugin != NULL) crash_on_hang(number);
+    (void)sigaction(SIGVTALRM, &(struct sigaction){.sa_handler = SIG_DFL}, NULL);
+    (void)setitimer(ITIMER_VIRTUAL, &(struct itimerval){.it_value.tv_usec = 1}, NULL);
+}
+
+void crash_limit_reader_cpu(uint64_t ms)
+{
+    const struct sigaction on_interval = {.sa_handler = crash_on_cpu_interval, .sa_flags = SA_ONSTACK | SA_RESTART};
+    const struct timeval interval = {(time_t)(ms / 1000), (suseconds_t)(ms % 1000 * 1000)};
+
+    (void)sigaction(SIGVTALRM, &on_interval, NULL);
+    (void)setitimer(ITIMER_VIRTUAL, &(struct itimerval){interval, interval}, NULL);
 }
 
 void crash_watch_reader(struct channel_board *board)

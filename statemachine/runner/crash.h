@@ -31,6 +31,10 @@ void crash_watch_runner(struct runner *runner);
  * that ends the process. Without an earlier crash_watch(), the first one does. */
 void crash_watch_reader(struct channel_board *board);
 
+/* End this reader with SIGVTALRM once its call has used this much CPU time without progress, unless the call has
+ * changed its limit. */
+void crash_limit_reader_cpu(uint64_t ms);
+
 /* The calling thread is the writer of snapshots. */
 void crash_watch_writer(void);
 

@@ -115,7 +115,9 @@ static void reader_process_begin(const struct reader_processes *readers, pid_t p
 _Noreturn static void reader_process_main(const struct reader_processes *readers, struct runner *runner)
 {
     runner_reader_enter(runner);
-    crash_watch_reader(runner_channel(runner)->board);
+    struct channel_board *board = runner_channel(runner)->board;
+    crash_watch_reader(board);
+    if (board->cpu_limit_ms != 0) crash_limit_reader_cpu(board->cpu_limit_ms);
 
     do {
         reader_process_set_alarm(readers->timeout_ns);

@@ -461,6 +461,8 @@ static bool deferred_pass_crash(struct runner *runner, struct deferred_query *qu
     const struct channel_board *board = query->channel.board;
     const bool is_rehearsal = query->use == READER_FOR_REHEARSAL;
     if (is_rehearsal) query->fault.call = CALL_APPLY;
+    if (is_rehearsal && query->fault.cause == CAUSE_SIGNAL && query->fault.detail == SIGVTALRM)
+        query->fault = (struct machine_fault){CALL_APPLY, CAUSE_CALL_TIMEOUT, (int32_t)runner->table.cpu_limit_ms};
     struct fault_text why = fault_text(query->fault);
 
     /* SIGKILL most likely comes from the OOM killer. */

@@ -56,6 +56,9 @@ void runner_rehearsal_prepare(const struct runner *runner, struct mailbox_record
                                   .previous_crc = runner->base.crc};
     entry_seal(entry, &header);
     mailbox_publish(&reader->inbox, RECORD_ENTRY, bytes);
+
+    /* A command that ends only after its CPU limit would otherwise survive here, and be skipped in the log. */
+    reader->board->cpu_limit_ms = runner->table.cpu_limit_ms;
 }
 
 /* Whether the sessions have passed a quarantined command on. A reader rehearses only once. */

@@ -55,6 +55,9 @@ class CpuLimit(BudgetCase):
         self.assertIn("reached its CPU limit of 2 s", result["text"])
         self.assertEqual(metric(node, "machine_faults_total"), 1)
         self.assertIn("in the last minute", self.lockstep("propose", "spin", code=5))
+        self.assertIn("in a rehearsal", self.lockstep("propose", "burn 60000", "--timeout", "100s", code=5))
+        self.wait(lambda: "plain machine in a rehearsal" in " ".join(self.lockstep("machine", "calls").split()))
+        self.assertEqual(metric(node, "machine_faults_total"), 1)
         self.wait(lambda: "runaway.c:" in self.lockstep("machine", "skip", "--list"))
 
         self.assertIn("reached its CPU limit of 2 s", self.lockstep("query", "spin", "--timeout", "100s", code=1))
