@@ -143,6 +143,7 @@ void runner_profile_end_span(struct runner *runner, uint64_t now_ns)
     *timed_calls = MAX(*timed_calls, spent_ns / NS_PER_CLOCK_READ);
     profile->quick_counter = NULL;
 
+    if (spent_ns > row->longest_ns) row->longest_ns = spent_ns;
     if (spent_ns >= PROFILE_SLOW_NS) profile_report(runner, RECORD_SLOW_CALL, first, spent_ns, slice_of(""));
 }
 

@@ -39,6 +39,7 @@ struct profile_table {
     _Atomic uint32_t running; /* the row of the current call, for the report of a crash; 0 = it has no name */
     struct profile_row {
         _Atomic uint64_t calls[PROFILE_OUTCOMES], spent_ns;
+        _Atomic uint64_t longest_ns;          /* of a call, or of calls that were timed together */
         _Atomic uint64_t costly_calls;        /* that have used more than half of their budget */
         _Atomic uint64_t budget_used, budget; /* of the latest one */
         struct profile_key key;

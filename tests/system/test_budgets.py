@@ -39,10 +39,11 @@ class Budget(BudgetCase):
 
     def test_the_first_upgrade_to_a_budget_names_the_long_methods(self):
         node = self.start(1, "-DRUNAWAY_BUDGET=UINT64_MAX")
-        self.assertEqual(node.write(b"burn 100").code, 0)
+        self.lockstep("propose", "later burn 10")
+        self.wait(lambda: "on_timer" in self.lockstep("machine", "calls"))
 
         shown = self.lockstep("machine", "upgrade", self.build("limited.so"))
-        self.assertRegex(shown, r"(?s)limits what a call may cost.*lockstep_allow\(\):\s+apply \(")
+        self.assertRegex(shown, r"(?s)limits what a call may cost.*lockstep_allow\(\):.*on_timer\s+\(")
         self.assertEqual(node.write(b"purge").code, BAD_SIZE)
 
 

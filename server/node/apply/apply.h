@@ -33,9 +33,10 @@ enum machine_pause {
     PAUSE_QUERIES,
 };
 
-struct long_call_limits {
-    uint64_t command_ns; /* also for timers and answers */
-    uint64_t query_ns;
+/* The limits of a new version's calls. A larger budget comes with a proportionally larger CPU limit. */
+struct call_limits {
+    uint32_t cpu_ms;
+    bool has_budget;
 };
 
 struct apply {
@@ -69,8 +70,8 @@ struct apply {
     void (*on_state_replaced)(void *listener, log_position next, bool with_log);
     /* The child that answers clients is about to be closed. is_blamed: as child_is_blamed(). */
     void (*on_machine_ending)(void *listener, bool is_blamed);
-    /* Append the names of the active version's methods that have run this long on this node, with their times. */
-    void (*list_long_calls)(void *listener, struct long_call_limits limits, char *text, size_t capacity);
+    /* Append the names of the active version's methods that may not fit these limits, with their longest times. */
+    void (*list_long_calls)(void *listener, struct call_limits limits, char *text, size_t capacity);
 
     /* Each of these structs is defined in the file of its name. */
     struct node_answers *answers;

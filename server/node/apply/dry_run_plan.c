@@ -81,21 +81,21 @@ void dry_run_plan_add_warnings(struct dry_run_details *details, const struct chi
 void dry_run_plan_add_long_calls(const struct apply *apply, struct dry_run_details *details,
                                  const struct child *candidate)
 {
-    const uint32_t limit_ms = candidate->status.cpu_limit_ms;
-    if (limit_ms == 0) return;
-
-    /* The active version does not count accesses, but a full default budget takes about as long as a slow call. */
-    const bool has_budget = candidate->status.has_runtime;
-    const uint64_t near_limit_ns = limit_ms * NODE_MS / 2;
-    const uint64_t near_budget_ns = (uint64_t)PROFILE_SLOW_NS * limit_ms / LOCKSTEP_CPU_LIMIT_MS_DEFAULT;
-    const struct long_call_limits limits = {has_budget ? near_budget_ns : near_limit_ns, near_limit_ns};
+    const struct call_limits limits = {candidate->status.cpu_limit_ms, .has_budget = candidate->status.has_runtime};
+    if (limits.cpu_ms == 0) return;
 
     char methods[1024] = "";
     apply->list_long_calls(apply->listener, limits, methods, sizeof methods);
-    if (methods[0] == 0) return;
 
-    DRY_RUN_NOTE(details->drawbacks,
-                 "the new version limits what a call may cost, so these methods fail unless they fit, or raise their "
-                 "limit with %s: %s",
-                 has_budget ? "lockstep_allow()" : "host->limit_cpu()", methods);
+    const char *remedy = limits.has_budget ? "lockstep_allow()" : "host->limit_cpu()";
+    if (methods[0] != 0)
+        DRY_RUN_NOTE(details->drawbacks,
+                     "the new version limits what a call may cost, so these methods fail unless they fit, or raise "
+                     "their limit with %s: %s",
+                     remedy, methods);
+    else
+        text_append(details->notes, sizeof details->notes,
+                    "\nnote: the new version limits what a call may cost, unless it uses %s; this node has seen no "
+                    "long call, but knows only those since its start",
+                    remedy);
 }

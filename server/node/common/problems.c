@@ -651,14 +651,16 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "",
             .sentence = "A call of the state machine has used over half of its budget.",
-            .advice = "Split its work into batches, or raise its budget with lockstep_allow().",
+            .advice = "Split its work into batches, or let it ask for over twice its need with lockstep_allow().",
             .meaning = "A command, timer or answer has a budget of accesses to the state, by default 100,000. Beyond "
                        "that it is rejected, and a timer or an answer becomes a dead letter. A method that visits a "
                        "growing table will get there.",
-            .by_itself = "The problem ends 25 hours after the last such call, or when another version takes over.",
+            .by_itself =
+                "The problem ends 25 hours after the last such call, or 10 minutes after one that was rejected. "
+                "It also ends when another version takes over, and may when the node restarts.",
             .to_do = "Let the method handle a bounded number of rows, and continue from a timer. Or let it raise its "
                      "own budget with lockstep_allow(), which is allow() in C++ and Rust, and Allow() in Go. All other "
-                     "calls wait while it runs. Deploy the change with `lockstep machine upgrade`.",
+                     "calls wait while it runs. To tell timers apart, name them with lockstep_name_call().",
         },
     [PROBLEM_CALLS_REJECTED] =
         {

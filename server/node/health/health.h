@@ -155,6 +155,8 @@ void node_alerts_collect(struct health *health, const struct node_status *status
 
 /* --- overview.c --- */
 
+/* The state machine's latest figures; all zero if it has none. */
+const struct application_totals *node_application_totals(const struct health *health);
 /* Whether the overview needs node_overview_refresh(), which also adds a row to the history each second. */
 bool node_overview_is_due(const struct health *health);
 void node_overview_refresh(struct health *health, const struct node_status *status);
@@ -178,7 +180,7 @@ bool node_commands_keep_faulting(const struct health *health, struct problem_tex
 /* Whether a method has recently used over half of its budget. If so, *ret has the fact. */
 bool node_budget_is_near(const struct health *health, struct problem_text *ret);
 /* As list_long_calls() of struct apply. */
-void node_list_long_calls(struct health *health, struct long_call_limits limits, char *text, size_t capacity);
+void node_list_long_calls(struct health *health, struct call_limits limits, char *text, size_t capacity);
 
 /* --- quota.c --- */
 

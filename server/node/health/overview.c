@@ -105,6 +105,11 @@ static void application_take(struct application_cache *a, struct child *child)
     }
 }
 
+const struct application_totals *node_application_totals(const struct health *health)
+{
+    return &health->overview->application.figures.totals;
+}
+
 /* Collects the figures that the state machine has prepared, and requests new ones when due. The exchange goes
  * through board->application_step: the node sets WANTED, the child sets READY, and the node sets TAKEN. */
 void node_application_step(struct health *health)

@@ -156,6 +156,8 @@ static void profile_collect_counts(struct health *health, const struct profile_t
             row->method->costly =
                 (struct costly_call){table->rows[i].budget_used, table->rows[i].budget, health->now_ns};
 
+        const uint64_t longest_ns = table->rows[i].longest_ns;
+        row->method->longest_ns = MAX(row->method->longest_ns, longest_ns);
         row->method->totals.spent_ns += profile_take_increase(table->rows[i].spent_ns, &row->totals.spent_ns);
         for (enum profile_outcome outcome = 0; outcome < PROFILE_OUTCOMES; outcome++) {
             const uint64_t calls = profile_take_increase(table->rows[i].calls[outcome], &row->totals.calls[outcome]);
@@ -252,11 +254,8 @@ static void profile_take_record(struct health *health, const struct mailbox_reco
     if (record->count < sizeof call.record) return;
 
     memcpy(&call.record, record->bytes, sizeof call.record);
-    struct profiled_method *method = profile_method_at(health, call.record.row);
-    if (method == NULL) return;
-
-    call.method = method;
-    if (record->type == RECORD_SLOW_CALL) method->longest_ns = MAX(method->longest_ns, call.record.spent_ns);
+    call.method = profile_method_at(health, call.record.row);
+    if (call.method == NULL) return;
 
     call.backtrace.file = *node_version_file(&health->apply, &health->machine->child->version);
     memcpy(call.backtrace.offsets, call.record.backtrace, sizeof call.backtrace.offsets);

@@ -27,7 +27,7 @@ struct profiled_method {
     struct profile_key key; /* valid */
     struct method_totals totals;
     uint64_t unserved[UNSERVED_CAUSES]; /* of this node's clients */
-    uint64_t longest_ns;                /* of the active version's slow calls; 0 = it had none */
+    uint64_t longest_ns;                /* of the active version's calls; 0 = all were quick */
     struct costly_call {
         uint64_t used, budget; /* budget 0 = no call of the active version has used half of its budget */
         uint64_t seen_ns;      /* on the node's clock */

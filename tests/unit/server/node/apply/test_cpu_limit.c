@@ -135,21 +135,15 @@ TEST_LOOP(lifted_limit_holds_for_one_command, 0, 2)
     ck_assert_uint_eq(faults_of(leader), (unsigned)_i);
 }
 
-static void report_slow_call(struct mailbox *producer, enum profile_kind kind, uint64_t spent_ns)
-{
-    const struct profile_record record = {.row = PROFILE_ROW_UNNAMED + kind, .spent_ns = spent_ns};
-    ck_assert(mailbox_put(producer, RECORD_SLOW_CALL, &record, sizeof record));
-}
-
 /* _i: 0 = the active version has no limit; 1 = it has */
 TEST_LOOP(first_upgrade_to_a_version_with_limits_names_the_long_methods, 0, 2)
 {
     begin_with((struct cluster_options){.cpu_limit_ms = {_i == 0 ? 0 : 2000, 2000}});
-    struct mailbox producer = cluster_node(cluster, leader)->machine->child->channel.calls;
-    report_slow_call(&producer, PROFILE_COMMAND, 1500 * CLUSTER_MS);
-    report_slow_call(&producer, PROFILE_QUERY, 500 * CLUSTER_MS);
+    struct profile_row *rows = cluster_node(cluster, leader)->machine->child->channel.profile->rows;
+    rows[PROFILE_ROW_UNNAMED + PROFILE_COMMAND].longest_ns = 1500 * CLUSTER_MS;
+    rows[PROFILE_ROW_UNNAMED + PROFILE_QUERY].longest_ns = 500 * CLUSTER_MS;
 
     expect_done(upgrade(CLUSTER_V2));
-    ck_assert_int_eq(strstr(result.text, ": apply (1.50 s)") != NULL, _i == 0);
+    ck_assert_int_eq(strstr(result.text, ": apply (1500 ms)") != NULL, _i == 0);
     ck_assert_ptr_null(strstr(result.text, "query ("));
 }

@@ -171,7 +171,11 @@ TEST(warning_of_a_budget_outlasts_a_day_and_a_restart_but_not_an_upgrade)
     use_budget(follower, 100001);
     run_until(shown(follower, PROBLEM_BUDGET_NEAR) != NULL, SECOND);
     expect_words(shown(follower, PROBLEM_BUDGET_NEAR)->text, "has exceeded its budget");
+    sleep_through(10 * MINUTE);
+    ck_assert_ptr_null(shown(follower, PROBLEM_BUDGET_NEAR));
 
+    use_budget(follower, 60000);
+    run_until(shown(follower, PROBLEM_BUDGET_NEAR) != NULL, SECOND);
     expect_done(upgrade(CLUSTER_V2));
     run_until(shown(follower, PROBLEM_BUDGET_NEAR) == NULL, SECOND);
 }
