@@ -154,16 +154,13 @@ static void *guard_scratch(struct lockstep_state *state, size_t bytes)
 
 static bool guard_get(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
 {
-    /* The handler's key may not outlive this function, so look up the map's own copy of the key. That goes past the
-     * runtime, which would charge it to the call's budget. */
-    struct lockstep_map *map = state->host->map;
-    static struct lockstep_range pair;
-    pair = (struct lockstep_range){.from = key};
-
     shared_position_note_read(&guard.shared_position, key);
     bool exists = guard.real->get(state, key, ret_value);
-    if (exists && ret_value != NULL && map->next(map, MAP_AUTHOR_KEYSPACE, &pair))
-        *ret_value = guard_copy(pair.key, pair.value);
+
+    /* The handler's key may not outlive this function. Looking up the map's own copy would cost the call's budget. */
+    void *key_copy = exists && ret_value != NULL ? guard.real->scratch(state, key.count) : NULL;
+    if (key_copy != NULL)
+        *ret_value = guard_copy((struct lockstep_bytes){memcpy(key_copy, key.at, key.count), key.count}, *ret_value);
     guard_fill_stack();
     return exists;
 }
