@@ -134,6 +134,12 @@ class Wrapper(LanguageCase):
                 ("tags", "10,10,-1,"),
                 ("lines", "-1,9,10,"),
                 ("first-line", "-1"),
+                (
+                    "flood",
+                    "refused (code 1006): this call needs more than its budget of 100000 accesses to the state, where "
+                    "each KiB of a value counts as one more; do less in one call, or let the handler raise its budget "
+                    "with lockstep_allow(), allow() or Allow()",
+                ),
                 ("kind", "URGENT"),
                 ("first-page", "2"),
                 ("count", "2"),

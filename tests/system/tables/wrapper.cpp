@@ -254,7 +254,12 @@ static int Apply(State state, std::string_view word)
         return ReplyRanks(state, kNotes.scan(state, kByRank, {.from = Key(urgent, -1), .to = Key(urgent, 10)}));
     if (word == "tags") return ReplyRanks(state, kNotes.scan(state, kByTag, {}));
     if (word == "lines") return ReplyRanks(state, kLines.scan(state, Key("a/b")));
-    if (word == "first-line") return state.reply(std::to_string(kLines.first(state, Key("a/b"))->row.rank()));
+    if (word == "first-line") {
+        const auto first = kLines.first(state, Key("a/b"));
+        return state.reply(first ? std::to_string(first->row.rank()) : "none");
+    }
+    if (word == "flood")
+        for (;;) state.put("flood", "");
     if (word == "kind") return state.reply(Note::Kind_Name(std::get<0>(Key::decode<Note::Kind>(urgent))));
     if (word == "count") return state.reply(std::to_string(kNotes.count(state, kByTag, Key("y"))));
     if (word == "first-page") return state.reply(std::to_string(kNotes.page(state, {}, "", 2).rows.size()));

@@ -48,7 +48,7 @@ static int script_run(struct lockstep_state *state, const char *script)
         STEP("get")(void) lockstep_get(state, a, &held);
         STEP("prefetch") script_prefetch_letters(state, first);
         STEP("show")(void) lockstep_reply(state, held);
-        STEP("spoil") * (char *)(uintptr_t)held.at ^= 1;
+        STEP("spoil") if (held.at != NULL) * (char *)(uintptr_t)held.at ^= 1;
         STEP("list") script_list(state, (struct lockstep_range){.prefix = a});
         STEP("count")
         (void)lockstep_printf(state, "%d", (int)lockstep_count(state, &(struct lockstep_range){.prefix = a}));

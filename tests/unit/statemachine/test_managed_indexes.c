@@ -509,6 +509,25 @@ TEST(surplus_entries_are_swept_while_the_index_stays_readable) /* TB2, TB3 */
     ck_assert(reading.count == LARGE && reading.first_count == LARGE);
 }
 
+static int count_by_code(struct lockstep_state *state)
+{
+    struct lockstep_scan scan = {.table = &version.items, .index = &by_code};
+    return lockstep_scan_count(state, &scan) == 99 ? 0 : 1;
+}
+
+TEST(a_count_costs_one_access_even_during_a_sweep) /* MS18 */
+{
+    items_upgrade(CODE);
+    items_fill(100);
+    ck_assert(PUT(1, .code = 2, .is_unreadable = true) == 0 && DELETE(1) == 0);
+
+    struct managed *managed = machine.machine;
+    ck_assert(managed->tables.has_sweep);
+    managed->call.default_budget = 1;
+    action = count_by_code;
+    ck_assert_int_eq(direct_say(&machine, ""), 0);
+}
+
 /* --- crashes and substitutes --- */
 
 static void search_for_a_crashing_timer(void)
