@@ -3,9 +3,7 @@
 //! The public items are only for the macro `machine!`.
 
 use crate::ffi::{self, lockstep_bytes, lockstep_job, lockstep_state};
-use crate::{
-    borrow, borrow_text, c_text, lend, Job, Machine, Method, Page, Result, Service, State, View, Work,
-};
+use crate::{borrow, borrow_text, c_text, lend, Job, Machine, Method, Page, Result, Service, State, View, Work};
 use crate::{panics, schema};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::mem::size_of;
