@@ -212,18 +212,14 @@ static bool managed_next(struct lockstep_state *state, struct lockstep_range *ra
     return managed_call_next(managed_call_of(state), MANAGED_PAIRS, range);
 }
 
-uint64_t managed_call_count(struct managed_call *call, enum managed_keyspace keyspace,
-                            const struct lockstep_range *range)
+static uint64_t managed_count(struct lockstep_state *state, const struct lockstep_range *range)
 {
+    struct managed_call *call = managed_call_of(state);
+
     /* Just beyond the budget, the author may still divide by the count. */
     if (call->failure != 0 && !managed_budget_is_exceeded(call)) return 0;
 
-    return managed_budget_spend(call, 0) ? call->map->count(call->map, keyspace, range) : 0;
-}
-
-static uint64_t managed_count(struct lockstep_state *state, const struct lockstep_range *range)
-{
-    return managed_call_count(managed_call_of(state), MANAGED_PAIRS, range);
+    return managed_budget_spend(call, 0) ? call->map->count(call->map, MANAGED_PAIRS, range) : 0;
 }
 
 static struct lockstep_usage managed_usage(struct lockstep_state *state)
@@ -493,7 +489,7 @@ struct lockstep_state *managed_call_begin(struct managed_call *call, const struc
 
     /* Within the default budget, no change counts as progress, so the CPU limit covers the whole call. */
     managed_budget_set(call, command != NULL ? call->default_budget : BUDGET_UNLIMITED);
-    call->progress_left = 0;
+    call->progress_left = call->free_steps = 0;
     if (call->budget > LOCKSTEP_BUDGET_DEFAULT) managed_budget_allow_progress(call);
 
     call->written_bytes = 0;

@@ -61,6 +61,7 @@ struct managed_call {
     int64_t budget_left;     /* negative once the budget is exceeded */
     int64_t default_budget;  /* of commands, timers and answers */
     uint32_t cpu_limit_ms;   /* 0 = none */
+    uint64_t free_steps;     /* that this call's counts have made during a sweep */
     uint64_t progress_left;  /* how many more changes count as progress */
     uint64_t change_count;   /* since the start; a change counts once more for each KiB */
     uint64_t written_bytes;  /* by this call (MS17) */
@@ -158,10 +159,8 @@ void managed_call_put(struct managed_call *call, enum managed_keyspace keyspace,
                       struct lockstep_bytes value);
 bool managed_call_remove(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_bytes key);
 
-/* lockstep_next() and lockstep_count() in any keyspace. */
+/* lockstep_next() in any keyspace. */
 bool managed_call_next(struct managed_call *call, enum managed_keyspace keyspace, struct lockstep_range *range);
-uint64_t managed_call_count(struct managed_call *call, enum managed_keyspace keyspace,
-                            const struct lockstep_range *range);
 
 /* Append bytes from the `events` of an earlier call. A lack of memory sets call->failure. */
 void managed_call_add_events(struct managed_call *call, struct slice bytes);

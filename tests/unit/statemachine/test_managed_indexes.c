@@ -509,23 +509,29 @@ TEST(surplus_entries_are_swept_while_the_index_stays_readable) /* TB2, TB3 */
     ck_assert(reading.count == LARGE && reading.first_count == LARGE);
 }
 
-static int count_by_code(struct lockstep_state *state)
+static unsigned true_counts;
+
+static int count_until_wrong(struct lockstep_state *state)
 {
-    struct lockstep_scan scan = {.table = &version.items, .index = &by_code};
-    return lockstep_scan_count(state, &scan) == 99 ? 0 : 1;
+    for (true_counts = 0;; true_counts++) {
+        struct lockstep_scan scan = {.table = &version.items, .index = &by_code};
+        if (lockstep_scan_count(state, &scan) != 99) return 0;
+    }
 }
 
-TEST(a_count_costs_one_access_even_during_a_sweep) /* MS18 */
+/* _i: 0 = the index is sound; 1 = it is being swept */
+TEST_LOOP(counts_stay_true_just_beyond_the_budget_and_a_sweep_costs_the_first_one_nothing, 0, 2) /* MS18 */
 {
     items_upgrade(CODE);
     items_fill(100);
-    ck_assert(PUT(1, .code = 2, .is_unreadable = true) == 0 && DELETE(1) == 0);
+    ck_assert(PUT(1, .code = 2, .is_unreadable = _i == 1) == 0 && DELETE(1) == 0);
 
     struct managed *managed = machine.machine;
-    ck_assert(managed->tables.has_sweep);
-    managed->call.default_budget = 1;
-    action = count_by_code;
-    ck_assert_int_eq(direct_say(&machine, ""), 0);
+    ck_assert_int_eq(managed->tables.has_sweep, _i == 1);
+    managed->call.default_budget = 10;
+    action = count_until_wrong;
+    ck_assert_int_eq(direct_say(&machine, ""), LOCKSTEP_BAD_SIZE);
+    ck_assert_uint_eq(true_counts, _i == 0 ? 10010 : 1);
 }
 
 /* --- crashes and substitutes --- */

@@ -284,28 +284,44 @@ bool table_scan_next(struct lockstep_state *state, struct lockstep_scan *scan)
     return table_scan_next_in_page(state, scan, &page_bytes);
 }
 
+/* During a sweep, a count visits each entry. The author cannot foresee that, so a call gets one pass for free. */
+static uint64_t scan_count_valid_entries(struct managed *managed, const struct index *index, struct lockstep_range rest)
+{
+    struct managed_call *call = &managed->call;
+    uint64_t count = 0;
+
+    while (managed_call_next(call, MANAGED_ROWS, &rest)) {
+        count += entry_is_stale(managed, index, &rest) ? 0 : 1;
+        if (call->free_steps >= call->totals[MANAGED_ROWS]->count) continue;
+
+        call->free_steps++;
+        call->budget_left++;
+        managed_call_progresses(call);
+    }
+    return count;
+}
+
+static uint64_t scan_count(struct managed *managed, struct lockstep_scan *scan)
+{
+    if (!table_scan_open(&managed->call.interface, scan)) return 0;
+
+    struct index index;
+    if (scan_may_be_stale(managed, scan_state_of(scan)->writes, &index))
+        return scan_count_valid_entries(managed, &index, scan->position);
+    return managed->call.map->count(managed->call.map, scan_keyspace(scan), &scan->position);
+}
+
 uint64_t table_scan_count(struct lockstep_state *state, struct lockstep_scan *scan)
 {
     struct managed *managed = managed_of_state(state);
-    if (!table_scan_open(state, scan)) return 0;
-
-    struct index index;
-    if (!scan_may_be_stale(managed, scan_state_of(scan)->writes, &index))
-        return managed_call_count(&managed->call, scan_keyspace(scan), &scan->position);
-
-    /* The author cannot foresee a sweep, so visiting each entry must not exhaust the limits of the call. */
     struct managed_call *call = &managed->call;
     if (!managed_budget_spend(call, 0)) return 0;
+    if (call->failure != LOCKSTEP_BAD_SIZE || !managed_budget_is_exceeded(call)) return scan_count(managed, scan);
 
-    const int64_t budget_left = call->budget_left;
-    call->budget_left = BUDGET_UNLIMITED;
-    managed_limit_cpu(call, 0);
-
-    uint64_t count = 0;
-    for (struct lockstep_range rest = scan->position; managed_call_next(call, MANAGED_ROWS, &rest);)
-        count += entry_is_stale(managed, &index, &rest) ? 0 : 1;
-
-    call->budget_left = budget_left;
+    /* Just beyond the budget, the author may still divide by the count. But no scan opens in a failed call. */
+    call->failure = 0;
+    const uint64_t count = scan_count(managed, scan);
+    if (call->failure == 0) call->failure = LOCKSTEP_BAD_SIZE;
     return count;
 }
 
