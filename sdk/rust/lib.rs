@@ -316,7 +316,7 @@ impl View {
 
     /// End a call whose accesses no longer work. The runtime has recorded the reason, which overrides this panic.
     fn unwind_if_over_budget(&self) {
-        if unsafe { (*self.raw).must_return } && !std::thread::panicking() {
+        if cfg!(panic = "unwind") && unsafe { (*self.raw).must_return } && !std::thread::panicking() {
             std::panic::resume_unwind(Box::new("the call has exceeded its budget"));
         }
     }
@@ -326,6 +326,7 @@ impl View {
     }
 
     fn table_calls(&self) -> &ffi::lockstep_table_calls {
+        self.unwind_if_over_budget();
         unsafe { &*self.calls().tables }
     }
 
@@ -519,6 +520,7 @@ impl<'call> Iterator for Pairs<'call, '_> {
     }
 
     fn count(self) -> usize {
+        self.view.unwind_if_over_budget();
         unsafe { (self.view.calls().count)(self.view.raw, &self.range) as usize }
     }
 }

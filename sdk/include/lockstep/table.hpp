@@ -373,7 +373,10 @@ public:
     }
 
     /* Delete a row, and return whether it existed. */
-    bool erase(State state, std::string_view id) const { return lockstep_table_delete(state, this, bytes(id)); }
+    bool erase(State state, std::string_view id) const
+    {
+        return detail::within_budget(state, lockstep_table_delete(state, this, bytes(id)));
+    }
 
     /* Whether an index is built, and so can be read. */
     bool is_ready(State state, const Index<Row> &index) const { return lockstep_index_is_ready(state, this, &index); }
@@ -502,7 +505,10 @@ private:
         }
     }
 
-    static uint64_t count_rows(State state, lockstep_scan opened) { return lockstep_scan_count(state, &opened); }
+    static uint64_t count_rows(State state, lockstep_scan opened)
+    {
+        return detail::within_budget(state, lockstep_scan_count(state, &opened));
+    }
 
     static std::optional<Pair> first_of(const Rows<Row> &rows)
     {
