@@ -25,6 +25,12 @@ static double costly_call_share(const struct health *health, const struct costly
     return (double)call->used / (double)call->budget;
 }
 
+static const struct costly_call *method_costliest_call(const struct health *health,
+                                                       const struct profiled_method *method)
+{
+    return costly_call_share(health, &method->over_budget) > 0 ? &method->over_budget : &method->near_budget;
+}
+
 bool node_budget_is_near(const struct health *health, struct problem_text *ret)
 {
     const struct call_profile *profile = node_profile_view(health);
@@ -32,15 +38,16 @@ bool node_budget_is_near(const struct health *health, struct problem_text *ret)
     size_t count = 0;
 
     for (size_t i = 0; i < profile->method_count; i++) {
-        const double share = costly_call_share(health, &profile->methods[i].costly);
+        const double share = costly_call_share(health, method_costliest_call(health, &profile->methods[i]));
         if (share == 0) continue;
 
         count++;
-        if (worst == nullptr || share > costly_call_share(health, &worst->costly)) worst = &profile->methods[i];
+        if (worst == nullptr || share > costly_call_share(health, method_costliest_call(health, worst)))
+            worst = &profile->methods[i];
     }
     if (worst == nullptr) return false;
 
-    const struct costly_call *call = &worst->costly;
+    const struct costly_call *call = method_costliest_call(health, worst);
     char amount[64] = "exceeded";
     if (call->used <= call->budget) text_format(amount, sizeof amount, "used %s of", text_write_count(call->used).text);
 

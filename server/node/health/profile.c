@@ -127,7 +127,7 @@ static void profile_begin_child(struct node_profile *profile, const struct versi
 
     for (struct profiled_method *method = view->methods; method < view->methods + view->method_count; method++) {
         method->longest_ns = 0;
-        method->costly = (struct costly_call){0};
+        method->near_budget = method->over_budget = (struct costly_call){0};
     }
     if (view->method_count < PROFILE_METHODS_MAX) return;
 
@@ -152,9 +152,13 @@ static void profile_collect_counts(struct health *health, const struct profile_t
         struct counted_row *row = &profile->rows[i];
         if (row->method == NULL) continue;
 
-        if (profile_take_increase(table->rows[i].costly_calls, &row->costly_calls) > 0)
-            row->method->costly =
-                (struct costly_call){table->rows[i].budget_used, table->rows[i].budget, health->now_ns};
+        if (profile_take_increase(table->rows[i].costly_calls, &row->costly_calls) > 0) {
+            const struct costly_call call = {table->rows[i].budget_used, table->rows[i].budget, health->now_ns};
+            if (call.used > call.budget)
+                row->method->over_budget = call;
+            else
+                row->method->near_budget = call;
+        }
 
         const uint64_t longest_ns = table->rows[i].longest_ns;
         row->method->longest_ns = MAX(row->method->longest_ns, longest_ns);

@@ -29,9 +29,9 @@ struct profiled_method {
     uint64_t unserved[UNSERVED_CAUSES]; /* of this node's clients */
     uint64_t longest_ns;                /* of the active version's calls; 0 = all were quick */
     struct costly_call {
-        uint64_t used, budget; /* budget 0 = no call of the active version has used half of its budget */
-        uint64_t seen_ns;      /* on the node's clock */
-    } costly;
+        uint64_t used, budget;  /* budget 0 = the active version has had no such call */
+        uint64_t seen_ns;       /* on the node's clock */
+    } near_budget, over_budget; /* the latest of each */
 };
 
 /* A fault or a slow call. */

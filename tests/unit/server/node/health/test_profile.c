@@ -174,8 +174,14 @@ TEST(warning_of_a_budget_outlasts_a_day_and_a_restart_but_not_an_upgrade)
     sleep_through(10 * MINUTE);
     ck_assert_ptr_null(shown(follower, PROBLEM_BUDGET_NEAR));
 
+    /* An oversized request does not erase the warning of a growing call. */
     use_budget(follower, 60000);
     run_until(shown(follower, PROBLEM_BUDGET_NEAR) != NULL, SECOND);
+    use_budget(follower, 100001);
+    cluster_run(cluster, SECOND);
+    sleep_through(HOUR);
+    ck_assert_ptr_nonnull(shown(follower, PROBLEM_BUDGET_NEAR));
+
     expect_done(upgrade(CLUSTER_V2));
     run_until(shown(follower, PROBLEM_BUDGET_NEAR) == NULL, SECOND);
 }
