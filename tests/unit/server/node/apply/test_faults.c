@@ -187,10 +187,10 @@ TEST(a_surviving_rehearsal_erases_only_its_own_failures_and_only_after_their_min
 {
     begin();
     struct node *node = cluster_node(cluster, leader);
-    const struct command_mark skipped = {.hash = 1}, rehearsed = {.hash = 2}, other = {.hash = 3};
+    const struct command_mark skipped = {.hash = 1}, rehearsed = {.hash = 2}, unrelated = {.hash = 3};
     node_quarantine_command(&node->apply, &skipped);
     node_note_failed_rehearsal(node, rehearsed.hash);
-    node_note_failed_rehearsal(node, other.hash);
+    node_note_failed_rehearsal(node, unrelated.hash);
 
     node_note_survived_rehearsal(node, skipped.hash);
     ck_assert_int_eq(node_quarantine_of(node, skipped), NODE_QUARANTINE_SKIPPED);
@@ -200,7 +200,7 @@ TEST(a_surviving_rehearsal_erases_only_its_own_failures_and_only_after_their_min
     node_note_survived_rehearsal(node, rehearsed.hash);
     ck_assert_int_eq(node_quarantine_of(node, skipped), NODE_QUARANTINE_NONE);
     ck_assert_int_eq(node_quarantine_of(node, rehearsed), NODE_QUARANTINE_NONE);
-    ck_assert_int_eq(node_quarantine_of(node, other), NODE_QUARANTINE_RELEASED);
+    ck_assert_int_eq(node_quarantine_of(node, unrelated), NODE_QUARANTINE_RELEASED);
 }
 
 TEST(large_query_fails_when_its_process_ends_after_the_first_chunk)
