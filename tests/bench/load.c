@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* load.c - one client for the machine kv and for etcd's API, so that both get the same keys and values at the same price.
  *
- *   bench_load kv|sql|shop|etcd put|batch|get PORT,... [NAME=VALUE...]
+ *   bench_load kv|sql|shop|bank|tpcc|etcd put|batch|get PORT,... [NAME=VALUE...]
  *
  * `width` requests are in flight, and take turns among the keys and, in another order, the connections to 127.0.0.1.
  *   put, get  a unary call. The commands of kv have sessions, and reads are linearizable by default.
  *   batch     many puts: a message of ProposeStream for kv, and a transaction for etcd
  * For sql, put and get are those of kv, with the INSERT and the SELECT of sql_workload.h.
  * For shop, a put is a PlaceOrder of examples/shop, and `keys` is the number of items. It has no session.
+ * For bank and tpcc, a put is a request of services/requests.h, and `first` is the seed. They have no session either.
  * With `transfers`, a put of kv is a command of ledger.c instead, and `keys` is the number of accounts.
  * With LOCKSTEP_CA, LOCKSTEP_CERTIFICATE and LOCKSTEP_KEY in the environment, all connections use mutual TLS.
  * The program prints a line when it begins, and its figures as JSON when it has ended. SIGTERM ends it early.
@@ -32,6 +33,7 @@
 #include "proto/tls/socket.h"
 #include "tests/bench/host_pauses.h"
 #include "tests/bench/ledger.h"
+#include "tests/bench/services/requests.h"
 #include "tests/bench/sql_workload.h"
 
 enum { PORTS_MAX = 8, STREAMS_PER_CONNECTION = 100, EVENTS_MAX = 256, SECOND_NS = 1000000000, SILENCE_MS_MAX = 60000 };
@@ -53,7 +55,7 @@ static const char *prefix = "small";
 static uint64_t key_count = 10000, value_bytes = 64, width = 1, batch = 1, connections_per_port = 1, stride = 1;
 static uint64_t requests_max = UINT64_MAX, duration_ms = 3600000, rate, victim, victim_signal;
 static uint64_t first_key, watchers, event_count, consistency, transfers, deadline_ms, work_us;
-static uint64_t idempotency, restocks, may_fail, watches_host, slow_ms;
+static uint64_t idempotency, restocks, may_fail, watches_host, slow_ms, is_contended, caller_count;
 
 static const struct {
     const char *name;
@@ -80,6 +82,8 @@ static const struct {
     {"work", &work_us},            /* a put or get of kv is a request of sleeper.c instead */
     {"idempotency", &idempotency}, /* 1 = dated keys, and 2 = random keys, instead of sessions */
     {"restock", &restocks},        /* a put of shop is a Restock instead */
+    {"contended", &is_contended},  /* the transfers of bank favour a few accounts */
+    {"callers", &caller_count},    /* act as a proxy, and name so many callers in turn */
     {"may_fail", &may_fail},       /* count failed calls, and continue */
     {"host", &watches_host},       /* also report the latency of the calls that met no pause of the host */
     {"slow", &slow_ms},            /* print the times of calls that take so many ms, to find them in a trace */
@@ -90,8 +94,8 @@ static const struct {
 
 struct flight {
     uint64_t began_ns;
-    bool is_awaited;
-    struct flight *next; /* among the idle flights, or in the order of a stream */
+    bool is_awaited, adds_record, rolls_back; /* the last two as in struct bench_request */
+    struct flight *next;                      /* among the idle flights, or in the order of a stream */
 };
 
 struct connection {
@@ -106,7 +110,7 @@ struct connection {
     uint8_t out[IO_BYTES];
 };
 
-static bool is_kv, is_sql, is_shop, has_begun;
+static bool is_kv, is_sql, is_shop, is_bank, is_tpcc, is_service, has_begun;
 static const char *mode_path;
 static enum mode mode;
 static struct connection *connections, *listed; /* listed: the connections that may have bytes to write */
@@ -114,6 +118,7 @@ static struct flight *flights, *idle;
 static uint64_t connection_count, calling_count; /* the watchers have the connections after calling_count */
 static uint64_t began_ns, started, finished, failed, prepared, key_number;
 static uint64_t good;            /* calls that succeeded in time, after the first deadline and before the end */
+static uint64_t records;         /* the orders and payments that were acknowledged */
 static uint64_t last_failure_ns; /* when the latest call that failed was sent, since began_ns */
 static uint8_t *values;          /* random characters, twice as many as a value can have */
 static size_t key_bytes;
@@ -279,14 +284,38 @@ static struct grpc_client_call *call_start(struct connection *connection, const 
     /* On a busy host, a queue of large commands can take longer than the server's default deadline. */
     const uint64_t timeout_ns = (transfers > 0 ? SILENCE_MS_MAX : deadline_ms) * 1000000;
 
-    const bool has_key = idempotency != IDEMPOTENCY_NONE && flight != NULL;
-    struct grpc_pair key = {.name = {"idempotency-key", strlen("idempotency-key")}};
-    if (has_key) key.value = idempotency_key_next();
+    struct grpc_pair headers[2] = {};
+    size_t count = 0;
+    if (idempotency != IDEMPOTENCY_NONE && flight != NULL)
+        headers[count++] = (struct grpc_pair){{"idempotency-key", strlen("idempotency-key")}, idempotency_key_next()};
+
+    char caller[16];
+    if (caller_count > 0) {
+        digits_put(caller, scattered(started % caller_count), 16, sizeof caller);
+        headers[count++] = (struct grpc_pair){{"lockstep-caller", strlen("lockstep-caller")}, {caller, sizeof caller}};
+    }
 
     struct grpc_client_call *call;
-    need_success(grpc_client_start(connection->codec, path, timeout_ns, &key, has_key, flight, &call));
+    need_success(grpc_client_start(connection->codec, path, timeout_ns, headers, count, flight, &call));
     connection_list(connection);
     return call;
+}
+
+static void transaction_start(struct connection *connection, struct flight *flight)
+{
+    struct bench_request request;
+    if (is_bank)
+        bench_request_transfer(&request, is_contended);
+    else
+        bench_request_tpcc(&request);
+
+    key_number++;
+    flight->adds_record = request.adds_record;
+    flight->rolls_back = request.rolls_back;
+
+    struct grpc_client_call *call = call_start(connection, request.path, flight);
+    need_success(grpc_client_message(call, request.bytes, request.size));
+    grpc_client_half_close(call);
 }
 
 static void flight_start(struct flight *flight, uint64_t due_ns)
@@ -298,6 +327,12 @@ static void flight_start(struct flight *flight, uint64_t due_ns)
         mode == MODE_BATCH || deadline_ms > 0 ? (uint64_t)(flight - flights) : number + number / calling_count;
     struct connection *connection = &connections[turn % calling_count];
     *flight = (struct flight){.began_ns = deadline_ms > 0 ? now_ns() : due_ns, .is_awaited = true};
+    if (is_bank || is_tpcc) {
+        transaction_start(connection, flight);
+        return;
+    }
+
+    flight->adds_record = is_shop && !restocks;
     struct grpc_client_call *call = connection->stream;
     if (call == NULL) {
         call = call_start(connection, mode_path, flight);
@@ -361,8 +396,8 @@ static void flight_report_slow(const struct flight *flight, uint64_t took_ns)
     if (flight->began_ns < reported_until_ns) return;
 
     reported_until_ns = flight->began_ns + took_ns;
-    fprintf(stderr, "slow call: began at %.4f, took %.1f ms%s\n", (double)flight->began_ns / SECOND_NS,
-            (double)took_ns / 1e6, host_pauses_affect(flight->began_ns) ? ", and the host paused" : "");
+    fprintf(stderr, "slow call: began at %.4f, took %.1f ms%s\n", (double)flight->began_ns / 1e9, (double)took_ns / 1e6,
+            host_pauses_affect(flight->began_ns) ? ", and the host paused" : "");
 }
 
 static void flight_finish(struct flight *flight)
@@ -390,7 +425,7 @@ static struct lockstep_wire_field field_find(const uint8_t *bytes, size_t count,
 
 static void kv_message_came(struct connection *connection, const uint8_t *bytes, size_t count)
 {
-    if (is_shop) return; /* a service rejects a call with a status */
+    if (is_service) return; /* a service rejects a call with a status */
 
     if (!has_begun) {
         connection->session = field_find(bytes, count, 1).value;
@@ -436,15 +471,20 @@ static void message_came(void *owner, struct grpc_client_call *call, const uint8
 static void call_ended(void *owner, struct grpc_client_call *call, const struct grpc_client_result *result)
 {
     (void)owner;
+    struct flight *flight = grpc_client_user(call);
+    const bool rolls_back = flight != NULL && flight->rolls_back;
+    const bool has_succeeded = result->status == (rolls_back ? GRPC_NOT_FOUND : GRPC_OK);
+    records += has_succeeded && flight != NULL && flight->adds_record;
+
     if (deadline_ms > 0 && has_begun) {
-        flight_judge(grpc_client_user(call), result->status == GRPC_OK);
-        flight_finish(grpc_client_user(call));
+        flight_judge(flight, has_succeeded);
+        flight_finish(flight);
         return;
     }
 
-    if (result->status == GRPC_OK) {
+    if (has_succeeded) {
         if (has_begun)
-            flight_finish(grpc_client_user(call));
+            flight_finish(flight);
         else
             prepared++;
         return;
@@ -454,9 +494,9 @@ static void call_ended(void *owner, struct grpc_client_call *call, const struct 
                 result->message.data);
     need(victim != 0 || may_fail, "a call has failed");
     if (may_fail)
-        flight_finish(grpc_client_user(call));
+        flight_finish(flight);
     else
-        flight_rest(grpc_client_user(call));
+        flight_rest(flight);
 }
 
 /* --- connections --- */
@@ -560,7 +600,7 @@ static void connections_open(char *port_list)
     pool_open(&pool, (size_t)4 << 30);
     epoll_fd = epoll_create1(0);
     const bool has_sessions =
-        is_kv && !is_shop && mode != MODE_GET && victim + deadline_ms + work_us + idempotency == 0;
+        is_kv && !is_service && mode != MODE_GET && victim + deadline_ms + work_us + idempotency == 0;
     uint64_t session_count = has_sessions ? calling_count : 0;
     for (uint64_t i = 0; i < connection_count; i++) {
         connection_open(&connections[i], &pool, ports[i % port_count]);
@@ -621,6 +661,7 @@ static void figures_print(void)
         {"offered", started},
         {"good", good},
         {"failed", failed},
+        {"records", records},
         {"last_failure_ns", last_failure_ns},
         {"host_pauses", pauses.count},
         {"host_pause_max_ns", pauses.longest_ns},
@@ -638,15 +679,18 @@ static void figures_print(void)
 
 int main(int argc, char **argv)
 {
-    need(argc >= 4, "usage: kv|sql|shop|etcd put|batch|get PORT,... [NAME=VALUE...]");
+    need(argc >= 4, "usage: kv|sql|shop|bank|tpcc|etcd put|batch|get PORT,... [NAME=VALUE...]");
     is_sql = strcmp(argv[1], "sql") == 0;
     is_shop = strcmp(argv[1], "shop") == 0;
-    is_kv = is_sql || is_shop || strcmp(argv[1], "kv") == 0;
+    is_bank = strcmp(argv[1], "bank") == 0;
+    is_tpcc = strcmp(argv[1], "tpcc") == 0;
+    is_service = is_shop || is_bank || is_tpcc;
+    is_kv = is_sql || is_service || strcmp(argv[1], "kv") == 0;
     while (mode < MODES && strcmp(argv[2], modes[mode].name) != 0) mode++;
     need(mode < MODES, "the mode is unknown");
     mode_path = is_kv ? modes[mode].kv_path : modes[mode].etcd_path;
     for (int i = 4; i < argc; i++) setting_read(argv[i]);
-    need(!is_shop || mode == MODE_PUT, "shop has only the mode put");
+    need(!is_service || mode == MODE_PUT, "a service has only the mode put");
     if (is_shop) mode_path = restocks ? "/shop.v1.Shop/Restock" : "/shop.v1.Shop/PlaceOrder";
     need(key_count > 0 && width > 0 && connections_per_port > 0 && value_bytes <= VALUE_BYTES_MAX &&
              strlen(prefix) <= PREFIX_BYTES_MAX && (batch == 1 || mode == MODE_BATCH) && (watchers == 0 || is_kv),
@@ -660,6 +704,7 @@ int main(int argc, char **argv)
     need(values != NULL && flights != NULL, "out of memory");
     for (size_t i = 0; i < 2 * VALUE_BYTES_MAX; i++) values[i] = (uint8_t)('0' + random() % 64);
     for (uint64_t i = width; i-- > 0;) flight_rest(&flights[i]);
+    if (is_bank || is_tpcc) srandom((unsigned)first_key + 1);
     signal(SIGTERM, stop);
     (void)prctl(PR_SET_TIMERSLACK, 1);
     setlinebuf(stdout);

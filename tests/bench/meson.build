@@ -8,7 +8,8 @@ bench_load = executable(
   'bench_load',
   'load.c',
   'host_pauses.c',
-  dependencies: [dep_base, dep_proto, dep_threads],
+  'services/requests.c',
+  dependencies: [dep_base, dep_proto, dep_threads, cc.find_library('m')],
   build_by_default: false,
 )
 benchmarks += bench_load
