@@ -97,9 +97,24 @@ struct route {
     const struct service_method *of_service; /* NULL while the state machine starts */
 };
 
-/* Look up a path among the built-in RPCs, then the runtime's methods, and then the state machine's services. */
+/* `method` is NULL if the node cannot know the method yet. */
+static struct route route_to_service(const struct service_method *method)
+{
+    return (struct route){.method = &method_service_call,
+                          .path = method != NULL ? method->path : "an unknown method",
+                          .permission = service_call_permission(method),
+                          .is_unary = method != NULL && !method->streams_requests && !method->streams_responses,
+                          .of_service = method};
+}
+
+/* Look up a path among the state machine's services, then the built-in RPCs, and then the runtime's methods. */
 static struct route route_of(const struct api *api, struct slice path)
 {
+    /* A service cannot shadow a method of lockstep: the node rejects a service table with a reserved path. */
+    const struct lockstep_bytes bytes = {path.data, path.size};
+    const struct service_method *method = service_table_find(node_service(api->node), bytes, false);
+    if (method != NULL) return route_to_service(method);
+
     for (enum rpc rpc = 0; rpc < sizeof methods / sizeof methods[0]; rpc++)
         if (slice_equals(path, slice_of(rpc_path(rpc))))
             return (struct route){.method = methods[rpc],
@@ -120,13 +135,7 @@ static struct route route_of(const struct api *api, struct slice path)
                               .typed = typed};
     }
 
-    const struct service_method *method = NULL;
-    if (!service_call_find(api, path, &method)) return (struct route){0};
-    return (struct route){.method = &method_service_call,
-                          .path = method != NULL ? method->path : "an unknown method",
-                          .permission = service_call_permission(method),
-                          .is_unary = method != NULL && !method->streams_requests && !method->streams_responses,
-                          .of_service = method};
+    return service_call_find(api, path, &method) ? route_to_service(method) : (struct route){0};
 }
 
 /* Reject a call before call_begin(). `cause` is the trailer lockstep-cause; "" = none. */

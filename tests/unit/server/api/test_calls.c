@@ -416,6 +416,23 @@ TEST(key_that_cannot_count_is_refused) /* E11 */
     fake_answer(&rig.node, 3, 0);
 }
 
+/* The router asks the service first, so a path that a service could declare would be shadowed. */
+TEST(no_service_may_declare_a_path_that_lockstep_serves)
+{
+#define PATH(name, handler, path, permission, flags) path,
+    static const char *const paths[] = {RPCS(PATH)};
+#undef PATH
+
+    for (size_t i = 0; i < sizeof paths / sizeof *paths; i++)
+        ck_assert_msg(service_path_is_reserved(lockstep_text(paths[i])), "%s", paths[i]);
+
+    for (uint32_t kind = 0; kind <= UINT16_MAX; kind++) {
+        const struct pb_method *method = pb_method_of(kind);
+        if (method == NULL || method->path == NULL) continue;
+        ck_assert_msg(service_path_is_reserved(lockstep_text(method->path)), "%s", method->path);
+    }
+}
+
 TEST(path_is_unknown_only_when_the_machine_has_started) /* SV4 */
 {
     rig.node.service = NULL;
