@@ -318,6 +318,7 @@ static void endpoint_start_handshake(struct endpoint *endpoint, uint64_t now_ns)
     }
 
     endpoint->state = ENDPOINT_GREETING;
+    endpoint->batches_from_ns = 0; /* the address may lead to another server now */
 
     /* A relay names the client it acts for in a line before the HTTP/2 preface (F12). */
     const char *works_for = client_root(endpoint->client)->works_for;

@@ -9,6 +9,7 @@
  * session.c    sessions, and the numbers of commands
  * operation.c  a request with one answer: attempts, retries, deadlines, results
  * service.c    calls to the methods of the state machine's own service
+ * batch.c      sends several such calls in one call of Batch
  * keys.c       the idempotency keys that an application passes
  * heap.c       the operations by their due times
  * shards.c     the map of shards, and a client for each
@@ -67,6 +68,9 @@ enum {
      * replies are polled. */
     CLIENT_AWAITING_MAX = 512,
     CLIENT_POLL_MS_MAX = 1000,
+    /* A connection carries as many unary calls of a service with batches as without them. Further calls wait here,
+     * where they are certainly not applied, and where a follower cannot reject them for its quota of queries. */
+    CLIENT_SERVICE_CALLS_MAX = 1024,
     CLIENT_KEY_MS = 30000,    /* half of the minute for which even a full cluster keeps an idempotency key */
     CLIENT_GOODBYE_MS = 1000, /* deadline of CloseSession; nobody waits for the answer */
     CLIENT_GIVE_UP_MS = 500,  /* see client_give_up_when(); long enough to connect, or to follow a redirect */
@@ -117,6 +121,9 @@ struct endpoint {
     uint64_t answered_ns;          /* like heard_ns, but only for complete answers other than those to pings */
     struct endpoint_ping ping;
 
+    uint32_t service_calls;   /* running attempts of a service's unary calls, alone or in batches */
+    uint64_t batches_from_ns; /* the connection carries no batch before this time */
+
     uint64_t failed_ns;       /* when the last dial failed; 0 = never */
     uint64_t retry_ns;        /* no dial before this time */
     uint32_t failures;        /* failed dials in a row */
@@ -137,7 +144,7 @@ typedef void call_answer_handler(void *owner, struct endpoint *from, const uint8
 typedef void call_end_handler(void *owner, struct endpoint *from, const struct grpc_client_result *result);
 
 /* Who gets the answers and the end of a call. The user pointer of a codec's call points to this struct, which is the
- * first member of an operation, a stream and a watch. Both functions may be NULL. */
+ * first member of an operation, a batch, a stream and a watch. Both functions may be NULL. */
 struct call_owner {
     call_answer_handler *answer;
     call_end_handler *end;
@@ -189,7 +196,12 @@ struct operation {
     uint32_t backoff_ms; /* the same after rejections by a busy node */
     uint32_t losses;     /* how many connections ended during an attempt */
     struct endpoint *at; /* the endpoint of the last attempt; NULL = there was none */
+
+    /* A running attempt has a call of its own, or a place in a batch. */
     struct grpc_client_call *call;
+    struct client_batch *batch;
+    uint32_t batch_number;
+    bool is_unbatched; /* the attempt that is just ending has failed because of its batch */
 
     uint8_t *request; /* the encoded request, kept for further attempts */
     uint32_t request_bytes;
@@ -237,6 +249,7 @@ struct operation {
         uint64_t key_generated_ns; /* by CLOCK_REALTIME; 0 = the key is the application's */
         int32_t status;            /* of the handler's rejection */
         bool has_responded;        /* `respond` was called */
+        bool is_unary;             /* the first attempt may share a batch */
     } service;
 
     union {
@@ -569,6 +582,9 @@ struct attempt {
 int attempt_error(enum grpc_status status);
 void attempt_read(const struct grpc_client_result *result, struct attempt *ret);
 
+/* The value of a trailer; empty if there is none. */
+struct slice attempt_trailer(const struct grpc_client_result *end, const char *name);
+
 /* Parse a decimal trailer. To prevent overflow, further digits are ignored once the value has reached `enough`. */
 uint64_t attempt_trailer_number(struct slice text, uint64_t enough);
 
@@ -674,6 +690,20 @@ void routed_close(struct routed_stream *routed); /* answers all messages; takes 
 
 void watches_step(struct lockstep_client *client, uint64_t now_ns);
 uint64_t watches_deadline_ns(const struct lockstep_client *client);
+
+/* --- batch.c --- */
+
+/* How many operations from the front of client->waiting could share a batch on this endpoint now. */
+uint32_t client_batch_count_waiting(const struct endpoint *endpoint, uint64_t now_ns);
+
+/* Send that many operations in a batch. They stay in client->waiting. Each gets the response and the end of its attempt
+ * through its struct call_owner, unless it leaves the batch first.
+ * Errors  as endpoint_start_unary(); nothing was sent. */
+int client_batch_start(struct endpoint *endpoint, uint32_t count, uint64_t now_ns);
+
+/* Stop waiting for the operation's result. The node can cancel only the whole batch, so that happens with the last of
+ * its operations. */
+void client_batch_leave(struct operation *operation);
 
 /* --- keys.c --- */
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 lib_client = static_library(
   'lockstep-client',
+  'batch.c',
   'client.c',
   'endpoint.c',
   'heap.c',

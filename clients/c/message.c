@@ -29,6 +29,14 @@ int attempt_error(enum grpc_status status)
     }
 }
 
+struct slice attempt_trailer(const struct grpc_client_result *end, const char *name)
+{
+    const struct slice wanted = slice_of(name);
+    for (size_t i = 0; i < end->pair_count; i++)
+        if (slice_equals(end->pairs[i].name, wanted)) return end->pairs[i].value;
+    return slice_of("");
+}
+
 struct pb_propose_request message_of_proposal(const struct lockstep_proposal *proposal)
 {
     return (struct pb_propose_request){slice_of_bytes(proposal->command, proposal->command_bytes), proposal->session,

@@ -163,6 +163,15 @@ static void attempt_close(struct operation *operation)
         operation->at->awaiting--;
     else
         endpoint_count_answers(operation->at, 1);
+    if (operation->service.is_unary) operation->at->service_calls--;
+    operation->call = NULL;
+}
+
+/* Stop waiting for the attempt's answer, unless the attempt has ended. */
+static void attempt_cancel(struct operation *operation)
+{
+    if (operation->batch != NULL) client_batch_leave(operation);
+    if (operation->call != NULL) grpc_client_cancel(operation->call);
     operation->call = NULL;
 }
 
@@ -186,7 +195,7 @@ static void operation_retire(struct operation *operation)
     if (operation->state == OPERATION_UNNUMBERED) TAILQ_REMOVE(&client->unnumbered, operation, link);
     if (operation->state == OPERATION_WAITING) TAILQ_REMOVE(&client->waiting, operation, link);
     if (operation->state == OPERATION_SENT) {
-        if (operation->call != NULL) grpc_client_cancel(operation->call);
+        attempt_cancel(operation);
         attempt_close(operation);
     }
 
@@ -552,7 +561,36 @@ static size_t attempt_metadata(const struct operation *operation, struct grpc_pa
     return count;
 }
 
-/* Send the request to this endpoint (WAITING -> SENT). After an error nothing was sent, and the operation is still
+/* The request was given to this endpoint's codec (WAITING -> SENT). */
+static void attempt_mark_sent(struct operation *operation, struct endpoint *endpoint, uint64_t now_ns)
+{
+    struct lockstep_client *client = operation->client;
+
+    TAILQ_REMOVE(&client->waiting, operation, link);
+    operation->at = endpoint;
+    operation->state = OPERATION_SENT;
+    operation->attempts++;
+    if (operation->service.is_unary) endpoint->service_calls++;
+    if (operation->is_for_leader) endpoint_presume_leader(endpoint);
+
+    /* The cluster may have stored the idempotency key as early as the first attempt with an unknown outcome, so
+     * later attempts must not reset the key's age. */
+    if (!operation->may_be_applied) operation->sent_ns = now_ns;
+    if (!operation->may_be_applied && operation->key_bytes > 0) operation->sent_wall_ns = clock_read_ns(CLOCK_REALTIME);
+    if (operation->awaits)
+        endpoint->awaiting++;
+    else
+        endpoint_expect_answer(endpoint, now_ns);
+
+    if (!operation_minds_silence(operation)) return;
+    if (operation->is_pending)
+        operation->quiet_ms = CLIENT_AWAIT_MS + client->quiet_ms;
+    else /* Each attempt accepts twice as much silence as the attempt before: the cluster may only be slow. */
+        operation->quiet_ms = operation->quiet_ms == 0 ? client->quiet_ms : 2 * operation->quiet_ms;
+    check_silence_later(operation, now_ns);
+}
+
+/* Send the request to this endpoint, in a call of its own. After an error nothing was sent, and the operation is still
  * waiting. */
 static int attempt_start(struct operation *operation, struct endpoint *endpoint, uint64_t now_ns)
 {
@@ -571,27 +609,26 @@ static int attempt_start(struct operation *operation, struct endpoint *endpoint,
                              slice_of_bytes(operation->request, operation->request_bytes), operation, &operation->call);
     if (rc != 0) return rc;
 
-    TAILQ_REMOVE(&client->waiting, operation, link);
-    operation->at = endpoint;
-    operation->state = OPERATION_SENT;
-    operation->attempts++;
-    if (operation->is_for_leader) endpoint_presume_leader(endpoint);
+    attempt_mark_sent(operation, endpoint, now_ns);
+    return 0;
+}
 
-    /* The cluster may have stored the idempotency key as early as the first attempt with an unknown outcome, so
-     * later attempts must not reset the key's age. */
-    if (!operation->may_be_applied) operation->sent_ns = now_ns;
-    if (!operation->may_be_applied && operation->key_bytes > 0) operation->sent_wall_ns = clock_read_ns(CLOCK_REALTIME);
-    if (operation->awaits)
-        endpoint->awaiting++;
-    else
-        endpoint_expect_answer(endpoint, now_ns);
+/* Like attempt_start() for the first waiting operation. Calls of a service that wait directly after it go along, in a
+ * batch. */
+static int attempts_start(struct endpoint *endpoint, uint64_t now_ns)
+{
+    struct operation_list *waiting = &endpoint->client->waiting;
+    struct operation *first = TAILQ_FIRST(waiting);
+    if (!first->service.is_unary) return attempt_start(first, endpoint, now_ns);
+    if (endpoint->service_calls == CLIENT_SERVICE_CALLS_MAX) return LOCKSTEP_EFULL;
 
-    if (!operation_minds_silence(operation)) return 0;
-    if (operation->is_pending)
-        operation->quiet_ms = CLIENT_AWAIT_MS + client->quiet_ms;
-    else /* Each attempt accepts twice as much silence as the attempt before: the cluster may only be slow. */
-        operation->quiet_ms = operation->quiet_ms == 0 ? client->quiet_ms : 2 * operation->quiet_ms;
-    check_silence_later(operation, now_ns);
+    const uint32_t count = client_batch_count_waiting(endpoint, now_ns);
+    if (count < 2) return attempt_start(first, endpoint, now_ns);
+
+    const int rc = client_batch_start(endpoint, count, now_ns);
+    if (rc != 0) return rc;
+
+    for (uint32_t i = 0; i < count; i++) attempt_mark_sent(TAILQ_FIRST(waiting), endpoint, now_ns);
     return 0;
 }
 
@@ -651,7 +688,7 @@ void operation_place(struct lockstep_client *client, uint64_t now_ns)
             continue;
         }
 
-        int rc = attempt_start(operation, endpoint, now_ns);
+        int rc = attempts_start(endpoint, now_ns);
         if (rc == LOCKSTEP_ECLOSED) {
             endpoint_drain(endpoint); /* endpoint_step() closes the connection when its calls have ended */
             continue;
@@ -671,7 +708,7 @@ void operation_place(struct lockstep_client *client, uint64_t now_ns)
  * appended the command, so the outcome is unknown until a retry is answered (C1). */
 static void attempt_abandon(struct operation *operation)
 {
-    grpc_client_cancel(operation->call);
+    attempt_cancel(operation);
     drop_answer(operation);
     attempt_close(operation);
     operation->may_be_applied = operation->may_be_applied || operation_appends(operation);
@@ -704,8 +741,7 @@ static void attempt_check_silence(struct operation *operation, uint64_t now_ns)
     struct attempt failed = {.error = LOCKSTEP_EUNKNOWN};
     snprintf(failed.text, sizeof failed.text, "nothing was heard for %" PRIu32 " ms", operation->quiet_ms);
     snprintf(operation->at->cause, sizeof operation->at->cause, "%s", failed.text);
-    grpc_client_cancel(operation->call);
-    operation->call = NULL;
+    attempt_cancel(operation);
     endpoint_redirect(operation->at, (struct slice){NULL, 0});
     attempt_failed(operation, &failed, false);
 }
@@ -985,9 +1021,10 @@ static void operation_retry(struct operation *operation, const struct attempt *f
     if (from_server) endpoint_redirect(operation->at, failed->leader);
 
     /* Follow the first redirects without a pause. During an election, nodes may name each other as leader, so
-     * further redirects back off. */
-    bool immediately = failed->leader.size > 0 && operation->redirects++ < CLIENT_REDIRECTS_AT_ONCE;
-    if (immediately) {
+     * further redirects back off. The failure of a batch says nothing about a call that comes alone. */
+    const bool is_redirected = failed->leader.size > 0 && operation->redirects++ < CLIENT_REDIRECTS_AT_ONCE;
+    if (is_redirected || operation->is_unbatched) {
+        operation->is_unbatched = false;
         operation_schedule(operation, UINT64_MAX);
         wait_for_connection(operation->client, operation);
         return;

@@ -48,33 +48,25 @@ static bool service_may_replace_key(const struct operation *operation, uint64_t 
 
 /* --- the end of an attempt --- */
 
-/* Returns an empty value if there is no such trailer. */
-static struct slice service_trailer(const struct grpc_client_result *end, const char *name)
-{
-    for (size_t i = 0; i < end->pair_count; i++)
-        if (slice_is(end->pairs[i].name, name)) return end->pairs[i].value;
-    return slice_of("");
-}
-
 static uint64_t service_trailer_number(const struct grpc_client_result *end, const char *name)
 {
-    return attempt_trailer_number(service_trailer(end, name), INT64_MAX / 100);
+    return attempt_trailer_number(attempt_trailer(end, name), INT64_MAX / 100);
 }
 
 /* End the call with the handler's response or rejection. */
 static void service_end_with_answer(struct operation *operation, const struct grpc_client_result *end)
 {
     char cluster_id[sizeof operation->client->cluster_id], reason[GRPC_STATUS_MESSAGE_BYTES_MAX + 1];
-    text_format(cluster_id, sizeof cluster_id, "%.*s", SLICE_WHOLE(service_trailer(end, "lockstep-cluster-id")));
+    text_format(cluster_id, sizeof cluster_id, "%.*s", SLICE_WHOLE(attempt_trailer(end, "lockstep-cluster-id")));
 
     struct lockstep_result result = {.fate = LOCKSTEP_APPLIED,
                                      .position = service_trailer_number(end, "lockstep-position"),
                                      .cluster_id = strtoull(cluster_id, NULL, 16),
                                      .endpoint = operation->at->address,
                                      .text = "",
-                                     .repeated = service_trailer(end, "lockstep-repeated").size > 0};
+                                     .repeated = attempt_trailer(end, "lockstep-repeated").size > 0};
 
-    const struct slice durability = service_trailer(end, "lockstep-durability");
+    const struct slice durability = attempt_trailer(end, "lockstep-durability");
     if (slice_is(durability, "fsync")) result.durability = LOCKSTEP_DURABILITY_FSYNC;
     if (slice_is(durability, "os")) result.durability = LOCKSTEP_DURABILITY_OS;
 
@@ -131,7 +123,7 @@ static void service_attempt_ended(void *owner, struct endpoint *from, const stru
         from->client->clock_offset_ms = (int64_t)time_ms - (int64_t)(clock_read_ns(CLOCK_REALTIME) / CLIENT_MS_NS);
 
     const bool is_complete = operation->service.respond != NULL || (operation->answered && !operation->broken);
-    const bool is_refused = slice_is(service_trailer(end, "lockstep-outcome"), "refused");
+    const bool is_refused = slice_is(attempt_trailer(end, "lockstep-outcome"), "refused");
     if (end->status == GRPC_OK ? is_complete : is_refused) {
         service_end_with_answer(operation, end);
         return;
@@ -228,6 +220,7 @@ int lockstep_client_call(struct lockstep_client *client, const struct lockstep_u
     const int rc = service_start_call(client, request, callback, context, &operation);
     if (rc != 0) return rc;
 
+    operation->service.is_unary = true;
     if (key != NULL) {
         operation->key_is_given = true;
         operation->key_bytes = (uint32_t)strlen(key);

@@ -1,7 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* call_lines.c - `call_lines ENDPOINTS METHOD` calls the method with the C library for each line of standard input.
  * A line is DEADLINE_MS, the request in hexadecimal, and optionally an idempotency key. The answer is a line with the
- * fate, the error, the status, the code, the position, the key, the response in hexadecimal and the text. */
+ * fate, the error, the status, the code, the position, the key, the response in hexadecimal and the text.
+ *
+ * If a line begins with &, its call is only started. It runs together with the following ones, up to the next line
+ * without &. Their answers come in any order. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -10,6 +13,14 @@
 #include "lockstep/client.h"
 
 enum { LINE_BYTES_MAX = 512 };
+
+static void call_lines_print(void *, const struct lockstep_result *result, const struct lockstep_unary_details *details)
+{
+    printf("%d %d %" PRId32 " %" PRId32 " %" PRIu64 " %s ", (int)result->fate, result->error, details->status,
+           result->code, result->position, details->idempotency_key);
+    for (size_t i = 0; i < result->reply_bytes; i++) printf("%02x", result->reply[i]);
+    printf(" %s\n", result->text);
+}
 
 int main(int argc, char **argv)
 {
@@ -21,8 +32,9 @@ int main(int argc, char **argv)
 
     setlinebuf(stdout);
     for (char line[LINE_BYTES_MAX]; fgets(line, sizeof line, stdin) != NULL;) {
+        const bool is_only_started = line[0] == '&';
         char *rest = NULL;
-        const char *deadline = strtok_r(line, " \n", &rest);
+        const char *deadline = strtok_r(line, "& \n", &rest);
         const char *hex = strtok_r(NULL, " \n", &rest);
         const char *key = strtok_r(NULL, " \n", &rest);
 
@@ -31,14 +43,16 @@ int main(int argc, char **argv)
         if (hex == NULL || !text_parse_u64(deadline, &deadline_ms) || !text_parse_hex(hex, strlen(hex), message)) break;
 
         const struct lockstep_unary_request request = {argv[2], message, strlen(hex) / 2, (uint32_t)deadline_ms, key};
+        if (is_only_started) {
+            if (lockstep_client_call(client, &request, call_lines_print, NULL) != 0) break;
+            continue;
+        }
+
         struct lockstep_unary_details details;
         struct lockstep_result result;
         (void)lockstep_client_call_wait(client, &request, &result, &details);
-
-        printf("%d %d %" PRId32 " %" PRId32 " %" PRIu64 " %s ", (int)result.fate, result.error, details.status,
-               result.code, result.position, details.idempotency_key);
-        for (size_t i = 0; i < result.reply_bytes; i++) printf("%02x", result.reply[i]);
-        printf(" %s\n", result.text);
+        call_lines_print(NULL, &result, &details);
+        while (lockstep_client_running(client) > 0 && lockstep_client_poll(client, -1) == 0) continue;
     }
 
     lockstep_client_close(client);

@@ -16,10 +16,13 @@ KILLS = settings.by_length(1, 2, 10)
 
 
 class BankCase(Case):
-    def start_bank(self, environment=(), **options):
+    def build_bank(self):
         self.folder = bank.copy(self.directory)
         bank.shell(self.folder, f"make LOCKSTEP={settings.PROGRAM}")
-        self.nodes = self.cluster(machine=str(self.folder / "bank.so"), **options)
+        return str(self.folder / "bank.so")
+
+    def start_bank(self, environment=(), **options):
+        self.nodes = self.cluster(machine=self.build_bank(), **options)
         self.nodes.machine_may_fail = False
         for node in self.nodes.nodes:
             node.environment.update(environment)
@@ -78,6 +81,42 @@ class KilledLeaders(BankCase):
 
         # All clients share the application's own keys.
         self.assertEqual({client.deposit("shared", "order-1").cents for client in clients.values()}, {5})
+
+
+class Batches(BankCase):
+    """The C library, with a certificate that allows only deposits."""
+
+    def check_balances(self, ends, count):
+        """A lost or repeated deposit shows in the balances."""
+        self.assertEqual({end.outcome for end in ends}, {"applied"})
+        self.assertEqual(sorted(end.cents for end in ends), list(range(5, 5 * count + 1, 5)))
+
+    def test_each_call_of_a_batch_is_applied_once_although_the_leader_is_killed(self):
+        nodes = self.cluster(machine=self.build_bank(), tls=True)
+        nodes.machine_may_fail = False
+        till = nodes.grant("till", [f"write:{bank.DEPOSIT}"])
+        nodes.start_steady()
+        leader = nodes.ready()
+        followers = nodes.followers(leader)
+        endpoints = ",".join(node.client_endpoint for node in (leader, *followers))
+        client = bank.CLibrary(self.enterContext, endpoints, variables=till.environment())
+
+        before = leader.metric("client_calls_total")
+        self.check_balances(client.deposit_together("ann", 1500), 1500)
+        self.assertLess(leader.metric("client_calls_total") - before, 750)
+
+        # The leader dies with commands that it has sent to the followers, and cannot have answered.
+        appended = leader.metric("commands_appended_total")
+        for follower in followers:
+            follower.pause()
+        depositing = futures.ThreadPoolExecutor(1).submit(client.deposit_together, "bob", 1500)
+        until(lambda: leader.metric("commands_appended_total") > appended, SECONDS, "appended deposits")
+
+        leader.kill()
+        for follower in followers:
+            follower.resume()
+        self.check_balances(depositing.result(SECONDS), 1500)
+        self.assertEqual(client.deposit("bob").cents, 5 * 1501)
 
 
 class WrongClocks(BankCase):

@@ -297,7 +297,8 @@ typedef void lockstep_unary_callback(void *context, const struct lockstep_result
                                      const struct lockstep_unary_details *details);
 
 /* Call a unary method. A command is applied once, even if nodes fail. The request is copied before the call returns,
- * and the callback later receives the result exactly once.
+ * and the callback later receives the result exactly once. Calls that wait to be sent at the same time share one gRPC
+ * call, but each keeps its own deadline, key and result. Concurrent calls are applied in any order.
  * Errors  EINVAL: the method or the idempotency key is malformed; ENOMEM; EIO: the kernel gives no random bytes; EFULL,
  *         ETOOBIG and ECLOSED as for lockstep_propose(). After an error the callback is not called. */
 int lockstep_client_call(struct lockstep_client *client, const struct lockstep_unary_request *request,

@@ -152,11 +152,20 @@ class Package:
 class CLibrary:
     EUNKNOWN, ETIMEDOUT = -15, -16
 
-    def __init__(self, enter, endpoints, prefix=()):
-        self.program = enter(Program(*prefix, settings.CALL_LINES, endpoints, DEPOSIT))
+    def __init__(self, enter, endpoints, prefix=(), variables=None):
+        self.program = enter(Program(*prefix, settings.CALL_LINES, endpoints, DEPOSIT, variables=variables))
 
     def deposit(self, name, key=None, seconds=SECONDS):
-        line = self.program(f"{int(seconds * 1000)} {deposit_request(name)} {key or ''}")
+        return self.end_of(self.program(f"{int(seconds * 1000)} {deposit_request(name)} {key or ''}"))
+
+    def deposit_together(self, name, count):
+        """Start all deposits before the library can send one. Their ends are in any order."""
+        line = f"{int(SECONDS * 1000)} {deposit_request(name)}"
+        answers = [self.program(f"&{line}\n" * (count - 1) + line)]
+        answers += [self.program.popen.stdout.readline() for _ in range(count - 1)]
+        return [self.end_of(answer) for answer in answers]
+
+    def end_of(self, line):
         *numbers, key, response, text = line.rstrip("\n").split(" ", 7)
         fate, error, status, code, position = map(int, numbers)
 

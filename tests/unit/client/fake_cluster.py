@@ -17,6 +17,7 @@ use gRPC, because a late copy of a repeated query could undo a later order. The 
     reply X: gives a deferred reply
     map serving N, map fenced N (the cluster is the only shard, and its map names only node N) · map none
     seen X, applied X: how often command X arrived, was applied · totals (of sessions)
+    forget (these counts, the deferred replies, and the keys of fake_service.py) · batches MODE (see that file)
 
 The first word of a command selects the outcome:
     echo X           applied, the reply is X
@@ -61,6 +62,9 @@ import time
 from concurrent import futures
 
 import grpc
+
+sys.dont_write_bytecode = True
+from fake_service import Service  # noqa: E402 (the line above must come first)
 
 stubs = tempfile.TemporaryDirectory()
 subprocess.run(
@@ -118,6 +122,7 @@ class Cluster:
         self.refusals = 1000000
         self.expiry_ms = 60000
         self.sessions_opened = self.sessions_kept = self.sessions_closed = 0
+        self.service = Service(self, pb)
         self.nodes = [Node(self, i) for i in range(count)]
 
     def hinted(self):
@@ -199,6 +204,7 @@ class Node(rpc.LockstepServicer, admin_pb2_grpc.AdminServicer):
         self.server = grpc.server(
             futures.ThreadPoolExecutor(32), options=[("grpc.so_reuseport", 1), ("grpc.http2.bdp_probe", 0)]
         )
+        self.server.add_generic_rpc_handlers(self.cluster.service.handlers())  # first, for its Batch
         rpc.add_LockstepServicer_to_server(self, self.server)
         admin_pb2_grpc.add_AdminServicer_to_server(self, self.server)
         check = grpc.unary_stream_rpc_method_handler(self.health)  # a stream can answer and then fail
@@ -582,6 +588,11 @@ def obey(order):
         cluster.replied.add(rest.encode())
     elif word == "map":
         cluster.set_map(*rest.split())
+    elif word == "forget":
+        for known in (cluster.seen, cluster.applied, cluster.replied, cluster.service.answers):
+            known.clear()
+    elif word == "batches":
+        cluster.service.mode = rest
     elif word == "mortal":
         return mortal()
     elif word == "hints":

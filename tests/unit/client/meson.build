@@ -8,7 +8,7 @@ dep_client_clock = declare_dependency(
 # The fake cluster is a gRPC server in Python.
 if has_grpc
   fake = static_library('fake', 'fake.c', dependencies: [dep_client, dep_unit_threads])
-  foreach name : ['client', 'client_sessions', 'client_limits']
+  foreach name : ['client', 'client_sessions', 'client_limits', 'client_batches']
     test(
       name,
       executable(
