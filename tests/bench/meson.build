@@ -22,6 +22,7 @@ benchmarks += executable(
   dependencies: [dep_statemachine, dep_direct, dep_one_thread],
   build_by_default: false,
 )
+benchmarks += executable('bench_transfers', 'transfers.c', dependencies: dep_client, build_by_default: false)
 benchmarks += shared_module('count_machine', 'count_machine.c', name_prefix: '', build_by_default: false)
 benchmarks += shared_module(
   'poisoned_kv',

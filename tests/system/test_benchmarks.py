@@ -63,6 +63,10 @@ class Benchmarks(Case):
         if "etcd" in settings.EXTENSIONS:
             self.check_rows(out, r"`import etcd` \| key \| [\d,]+")
 
+    def test_library_measures_transfers_with_and_without_concurrency(self):
+        out = self.bench("library", "--calls 2000 --accounts 100 --rounds 1 --no-release", "--dir", self.directory)
+        self.check_rows(out, r"1,280 in flight \| this build", r"one at a time \| this build")
+
     def test_failover_times_a_killed_and_a_frozen_leader(self):
         out = self.bench("failover", "--kills 1 --freezes 1", "--dir", self.directory)
         self.check_rows(out, "killed leader", "frozen leader")
