@@ -116,6 +116,9 @@ static struct pool_block *pool_reuse(struct pool *pool, size_t class)
         struct pool_block *block = pool->free[age][class];
         if (block == NULL) continue;
         pool->free[age][class] = block->as.next;
+
+        /* With many calls in flight, a free block has left the cache by the time that it is taken. */
+        __builtin_prefetch(block->as.next, 1);
         return block;
     }
     return NULL;

@@ -197,6 +197,12 @@ static void chunk_drop_first(struct grpc_outbox *outbox)
     pool_give(chunk->budget, chunk);
 }
 
+struct slice grpc_outbox_peek(const struct grpc_outbox *outbox)
+{
+    const struct grpc_chunk *chunk = outbox->first;
+    return chunk != NULL ? slice_of_bytes(chunk->bytes + chunk->begin, chunk->end - chunk->begin) : slice_of("");
+}
+
 size_t grpc_outbox_read(struct grpc_outbox *outbox, uint8_t *to, size_t capacity)
 {
     size_t used = 0;

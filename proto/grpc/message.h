@@ -61,6 +61,9 @@ int grpc_outbox_append(struct grpc_outbox *outbox, struct pool_budget *budget, c
 /* Queue all of `from`, which is empty afterwards. O(1). The memory still counts in the budget that it came from. */
 void grpc_outbox_move(struct grpc_outbox *to, struct grpc_outbox *from);
 
+/* The first waiting bytes, as far as they are contiguous. They are valid until the outbox changes. */
+struct slice grpc_outbox_peek(const struct grpc_outbox *outbox);
+
 /* Move at most `capacity` bytes to `to`. Returns the number of bytes. */
 size_t grpc_outbox_read(struct grpc_outbox *outbox, uint8_t *to, size_t capacity);
 void grpc_outbox_close(struct grpc_outbox *outbox);

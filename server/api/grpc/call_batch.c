@@ -68,13 +68,18 @@ static bool call_batch_add_response(struct call *carrier, struct pb_batch_result
     const size_t bytes = response->bytes;
     lk_assert(bytes >= GRPC_PREFIX_BYTES);
 
-    uint8_t *message = pool_take(&carrier->connection->answers, bytes);
-    if (message == NULL) return false;
-    (void)grpc_outbox_read(response, message, bytes);
+    /* Only a response that was made in several chunks needs a copy. */
+    struct slice message = grpc_outbox_peek(response);
+    uint8_t *copy = NULL;
+    if (message.size < bytes) {
+        copy = pool_take(&carrier->connection->answers, bytes);
+        if (copy == NULL) return false;
+        message = slice_of_bytes(copy, grpc_outbox_read(response, copy, bytes));
+    }
 
-    result.response = slice_of_bytes(message + GRPC_PREFIX_BYTES, bytes - GRPC_PREFIX_BYTES);
+    result.response = slice_of_bytes(message.data + GRPC_PREFIX_BYTES, bytes - GRPC_PREFIX_BYTES);
     const bool is_added = call_batch_add_result(carrier, &result);
-    pool_give(&carrier->connection->answers, message);
+    pool_give(&carrier->connection->answers, copy);
     return is_added;
 }
 

@@ -11,8 +11,9 @@
 static const struct method *const methods[] = {RPCS(METHOD)};
 #undef METHOD
 
-/* Whether the call's metadata contain `name: value`. */
-static bool request_has_metadata(const struct grpc_request *request, const char *name, const char *value)
+/* Whether the call's metadata contain `name: value`. Inlined, so that the sizes of both are constants. */
+[[gnu::always_inline]] static inline bool request_has_metadata(const struct grpc_request *request, const char *name,
+                                                               const char *value)
 {
     for (size_t i = 0; i < request->pair_count; i++)
         if (slice_equals(request->pairs[i].name, slice_of(name)) &&
@@ -25,11 +26,11 @@ static bool request_has_metadata(const struct grpc_request *request, const char 
 enum id_match { ID_ABSENT, ID_SAME, ID_OTHER, ID_MALFORMED };
 
 /* Compare every value of the metadata `name` with this node's cluster id. */
-static enum id_match request_match_id(const struct api *api, const struct grpc_request *request, const char *name)
+static enum id_match request_match_id(const struct api *api, const struct grpc_request *request, struct slice name)
 {
     enum id_match match = ID_ABSENT;
     for (size_t i = 0; i < request->pair_count; i++) {
-        if (!slice_equals(request->pairs[i].name, slice_of(name))) continue;
+        if (!slice_equals(request->pairs[i].name, name)) continue;
 
         const struct slice value = request->pairs[i].value;
         uint64_t big_endian_id;
@@ -158,8 +159,8 @@ static void call_refuse(const struct call *first, enum grpc_status status, const
 static bool call_check_cluster(const struct call *first, const struct grpc_request *request)
 {
     const struct api *api = first->connection->api;
-    const enum id_match target = request_match_id(api, request, "lockstep-cluster-id");
-    const enum id_match referrer = request_match_id(api, request, "lockstep-referrer");
+    const enum id_match target = request_match_id(api, request, slice_of("lockstep-cluster-id"));
+    const enum id_match referrer = request_match_id(api, request, slice_of("lockstep-referrer"));
 
     /* A node learns from its state machine that it belongs to a shard. Until then it cannot route a request. */
     const bool may_be_unaware_of_shard =
@@ -267,7 +268,8 @@ static void call_open_routed(struct connection *connection, struct grpc_call *gr
                          .may_wait = !request_has_metadata(request, "lockstep-wait", "no")};
 
     /* The RPCs of proto/rpc.h have the cluster id in their messages. A stranger does not learn it (SV27). */
-    if (!route.is_built_in && !call_is_http(&first) && admission_permissions(connection) != 0) {
+    const bool is_stranger = first.unlimited_permissions == 0 && admission_permissions(connection) == 0;
+    if (!route.is_built_in && !call_is_http(&first) && !is_stranger) {
         first.names_cluster = true;
         if (grpc != NULL) grpc_call_label_set(grpc, api_cluster_label(connection->api));
     }

@@ -129,8 +129,8 @@ static void service_call_conclude(struct call *call, enum grpc_status status, co
     if (service_call->is_repeated) pairs[count++] = call_repeated;
 
     if (service_call->position != 0) {
-        snprintf(position, sizeof position, "%" PRIu64, service_call->position);
-        pairs[count++] = (struct grpc_pair){slice_of("lockstep-position"), slice_of(position)};
+        const char *end = format_number(position, service_call->position);
+        pairs[count++] = (struct grpc_pair){slice_of("lockstep-position"), slice_between(position, end)};
         pairs[count++] =
             (struct grpc_pair){slice_of("lockstep-durability"), slice_of(api_durability_name(call_api(call)))};
     }
@@ -749,8 +749,14 @@ void service_call_open(struct call *call, struct slice path, const struct servic
 
     *service_call = (struct service_call){.call = call};
     STAILQ_INIT(&service_call->messages);
-    text_printable(service_call->path, sizeof service_call->path, path.data, path.size);
-    service_call->path_bytes = strlen(service_call->path);
+
+    /* The path of a declared method is printable already. */
+    if (method != NULL)
+        memcpy(service_call->path, path.data, path.size);
+    else
+        text_printable(service_call->path, sizeof service_call->path, path.data, path.size);
+    service_call->path_bytes = MIN(path.size, sizeof service_call->path - 1);
+
     call->service_call = service_call;
     call->path = service_call->path;
     if (method != NULL) service_call_set_method(service_call, method);

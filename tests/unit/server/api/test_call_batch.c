@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "server/api/http/http.h"
+#include "statemachine/runner/step.h"
 #include "tests/unit/server/api/rig.h"
 
 #define COUNTER "/test.v1.Counter/"
@@ -147,6 +148,33 @@ TEST(each_command_has_its_own_key_and_a_bad_call_fails_alone)
     ck_assert(result_of(0).status == GRPC_OK && result_of(6).status == GRPC_OK && batch->ends == 1);
     ck_assert(has_trailer(result_of(0), "lockstep-position", "1"));
     ck_assert(has_trailer(result_of(0), "lockstep-cluster-id", "000000000000004d"));
+}
+
+/* Answer the first query with a chunk of its only step. */
+static void answer_with_chunk(struct step_chunk chunk)
+{
+    static uint8_t bytes[LOCKSTEP_REPLY_BYTES_MAX];
+    chunk.origin = 1;
+    const struct reply reply = {.body = bytes,
+                                .body_bytes = step_chunk_write(&chunk, bytes),
+                                .is_partial = chunk.offset + chunk.responses.count < chunk.total_bytes};
+
+    (reply.is_partial ? rig.node.owner.query_chunk : rig.node.owner.queried)(rig.api, rig.node.asked[0].tag, &reply);
+    rig.node.answered_count += !reply.is_partial;
+    rig_settle(&rig);
+}
+
+TEST_LOOP(a_response_is_complete_whether_it_was_made_in_one_chunk_or_in_two, 0, 2)
+{
+    static const char message[] = "\0\0\0\0\6abcdef";
+    const uint32_t bytes = sizeof message - 1, first_bytes = _i == 0 ? 0 : 8;
+    send_batch(&(struct pb_batch_call){.method = slice_of(COUNTER "Get"), .request = XX}, 1, 0);
+
+    if (first_bytes > 0)
+        answer_with_chunk((struct step_chunk){.total_bytes = bytes, .responses = {message, first_bytes}});
+    answer_with_chunk((struct step_chunk){
+        .total_bytes = bytes, .offset = first_bytes, .responses = {message + first_bytes, bytes - first_bytes}});
+    ck_assert(result_of(0).status == GRPC_OK && slice_is(result_of(0).response, "abcdef"));
 }
 
 TEST(a_cancelled_batch_cancels_its_queries)
