@@ -114,14 +114,14 @@ bool host_pauses_watch(void)
     return true;
 }
 
-bool host_pauses_affect(uint64_t began_ns)
+bool host_pauses_affect(uint64_t call_began_ns)
 {
     for (int i = 0; i < cpu_watch_count; i++) {
         /* A thread that is still paused has not reported that yet. */
         const bool is_paused = cpu_watches[i].woke_ns + PAUSE_NS_MIN <= host_pauses_now_ns();
-        if (is_paused || began_ns < cpu_watches[i].backlog_end_ns) return true;
+        if (is_paused || call_began_ns < cpu_watches[i].backlog_end_ns) return true;
     }
-    return began_ns < eviction_backlog_end_ns;
+    return call_began_ns < eviction_backlog_end_ns;
 }
 
 struct host_pauses host_pauses_so_far(void)

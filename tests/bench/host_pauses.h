@@ -22,7 +22,7 @@ bool host_pauses_watch(void);
 
 /* Whether a pause can have delayed a call that began at this time of CLOCK_MONOTONIC, and ends now. The backlog of a
  * pause is taken to last as long as the pause itself. */
-bool host_pauses_affect(uint64_t began_ns);
+bool host_pauses_affect(uint64_t call_began_ns);
 
 struct host_pauses host_pauses_so_far(void);
 

@@ -55,7 +55,7 @@ static const char *prefix = "small";
 static uint64_t key_count = 10000, value_bytes = 64, width = 1, batch = 1, connections_per_port = 1, stride = 1;
 static uint64_t requests_max = UINT64_MAX, duration_ms = 3600000, rate, victim, victim_signal;
 static uint64_t first_key, watchers, event_count, consistency, transfers, deadline_ms, work_us;
-static uint64_t idempotency, restocks, may_fail, watches_host, slow_ms, is_contended, caller_count;
+static uint64_t idempotency, restocks, may_fail, watches_host, slow_ms, contends, caller_count;
 
 static const struct {
     const char *name;
@@ -82,7 +82,7 @@ static const struct {
     {"work", &work_us},            /* a put or get of kv is a request of sleeper.c instead */
     {"idempotency", &idempotency}, /* 1 = dated keys, and 2 = random keys, instead of sessions */
     {"restock", &restocks},        /* a put of shop is a Restock instead */
-    {"contended", &is_contended},  /* the transfers of bank favour a few accounts */
+    {"contended", &contends},      /* the transfers of bank favour a few accounts */
     {"callers", &caller_count},    /* act as a proxy, and name so many callers in turn */
     {"may_fail", &may_fail},       /* count failed calls, and continue */
     {"host", &watches_host},       /* also report the latency of the calls that met no pause of the host */
@@ -305,7 +305,7 @@ static void transaction_start(struct connection *connection, struct flight *flig
 {
     struct bench_request request;
     if (is_bank)
-        bench_request_transfer(&request, is_contended);
+        bench_request_transfer(&request, contends);
     else
         bench_request_tpcc(&request);
 
