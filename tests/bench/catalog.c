@@ -1,28 +1,26 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* catalog.c - the state machine of `./dev bench features`. Its handlers do almost nothing, so a measurement shows what
- * lockstep costs. It also builds with release 0.5.0, where the rows are ordinary keys.
+ * lockstep costs. It also builds with the last release.
  *
- * Commands  put KEY VALUE (emits an event), fill FIRST COUNT (adds rows), jobs COUNT (in the queue "mail")
- * Queries   get KEY, scan COUNT (reads that many rows through the index)
+ * Commands  put KEY VALUE (emits an event), fill FIRST COUNT (adds rows), jobs COUNT (in the queue "mail"),
+ *           timers FIRST COUNT TIME_NS (they are due within the following millisecond)
+ * Queries   get KEY, scan COUNT (reads that many rows through the index), idle (fails until all timers have fired)
  * Service   catalog.proto
  *
- * With -DINDEXED, the table has an index of the rows' texts. */
+ * With -DINDEXED, the table has an index of the rows' texts. With -DFEED, it emits its changes. */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include <lockstep/service.h>
-#include <lockstep/wire.h>
-
-#if __has_include(<lockstep/table.h>)
 #include <lockstep/table.h>
-#define HAS_TABLES
-#endif
+#include <lockstep/wire.h>
 
 enum { ROW_ID = 1, ROW_TEXT, ROW_NUMBER };
 enum { LIMIT_ROWS = 1 };
 enum { ROWS_ROWS = 1 };
-enum { ROW_BYTES_MAX = 160, SCAN_STEP_ROWS = 500 };
+enum { PAGE_TOKEN = 1, PAGE_ROWS };
+enum { ROW_BYTES_MAX = 160, SCAN_STEP_ROWS = 500, ROWS_PER_PAGE = 10, TIMERS_SPREAD_NS = 1000000 };
 
 static struct lockstep_wire_field catalog_field(struct lockstep_bytes message, uint32_t number)
 {
@@ -57,13 +55,14 @@ static const struct lockstep_index_spec by_text = {.name = "text", .keys = catal
 #define INDEXES
 #endif
 
-#ifdef HAS_TABLES
-static const struct lockstep_table_spec table = {.name = "row", .type = "catalog.v1.Row", INDEXES};
-static const struct lockstep_schema schema = {.size = sizeof schema, .tables = {&table}};
-#define SCHEMA .schema = &schema
+#ifdef FEED
+#define EMITS_CHANGES .emits_changes = true,
 #else
-#define SCHEMA
+#define EMITS_CHANGES
 #endif
+
+static const struct lockstep_table_spec table = {.name = "row", .type = "catalog.v1.Row", EMITS_CHANGES INDEXES};
+static const struct lockstep_schema schema = {.size = sizeof schema, .tables = {&table}};
 
 /* --- commands and queries in text --- */
 
@@ -89,10 +88,15 @@ static int catalog_put_value(struct lockstep_state *state, struct lockstep_bytes
     return 0;
 }
 
+static uint64_t catalog_hash(uint64_t number)
+{
+    return number * UINT64_C(0x9e3779b97f4a7c15);
+}
+
 /* Add a row of about 100 bytes. The order of the texts is unrelated to that of the ids. */
 static void catalog_add_row(struct lockstep_state *state, uint64_t number)
 {
-    const uint64_t hash = number * UINT64_C(0x9e3779b97f4a7c15);
+    const uint64_t hash = catalog_hash(number);
     const struct lockstep_bytes id = lockstep_format(state, "%09" PRIu64, number);
     const struct lockstep_bytes text = lockstep_format(state, "%016" PRIx64 " %s", hash,
                                                        "is followed by a text of the length of an ordinary sentence.");
@@ -106,9 +110,27 @@ static void catalog_add_row(struct lockstep_state *state, uint64_t number)
     lockstep_put(state, catalog_row_key(state, value), value);
 }
 
+/* The order of the names is unrelated to that of the times. The timer "last" follows all others. */
+static int catalog_set_timers(struct lockstep_state *state, struct lockstep_bytes words)
+{
+    char *rest = NULL;
+    const uint64_t first = strtoull(lockstep_string(state, words), &rest, 10);
+    const uint64_t count = strtoull(rest, &rest, 10);
+    const uint64_t due_ns = strtoull(rest, NULL, 10);
+
+    for (uint64_t number = first; number < first + count; number++) {
+        const struct lockstep_bytes name = lockstep_format(state, "%016" PRIx64, catalog_hash(number));
+        lockstep_timer_set(state, name, due_ns + number % TIMERS_SPREAD_NS, lockstep_text(""));
+    }
+
+    lockstep_timer_set(state, lockstep_text("last"), due_ns + TIMERS_SPREAD_NS, lockstep_text(""));
+    return 0;
+}
+
 static int catalog_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
     if (catalog_take(&command, "put ")) return catalog_put_value(state, command);
+    if (catalog_take(&command, "timers ")) return catalog_set_timers(state, command);
 
     if (catalog_take(&command, "fill ")) {
         char *rest = NULL;
@@ -131,6 +153,7 @@ static int catalog_query(struct lockstep_state *state, struct lockstep_bytes que
 {
     struct lockstep_bytes value;
     if (catalog_take(&query, "get ") && lockstep_get(state, query, &value)) return lockstep_reply(state, value);
+    if (catalog_take(&query, "idle") && !lockstep_timer_get(state, lockstep_text("last"), NULL)) return 0;
 
 #ifdef INDEXED
     if (catalog_take(&query, "scan ")) {
@@ -142,6 +165,12 @@ static int catalog_query(struct lockstep_state *state, struct lockstep_bytes que
 #endif
 
     return lockstep_reject(state, 1, "nothing was found");
+}
+
+static int catalog_on_timer(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
+{
+    (void)state, (void)name, (void)bytes;
+    return 0;
 }
 
 static int catalog_on_answer(struct lockstep_state *state, const struct lockstep_job *job, struct lockstep_bytes answer)
@@ -165,15 +194,31 @@ static int catalog_get(struct lockstep_state *state, struct lockstep_bytes reque
     return lockstep_reject(state, LOCKSTEP_GRPC_NOT_FOUND, "there is no such row");
 }
 
+static void catalog_reply_field(struct lockstep_state *state, uint32_t number, struct lockstep_bytes value)
+{
+    uint8_t head[1 + LOCKSTEP_WIRE_VARINT_BYTES_MAX];
+    const uint8_t *end = lockstep_wire_put_head(head, number, value.count);
+    lockstep_reply(state, (struct lockstep_bytes){head, (size_t)(end - head)});
+    lockstep_reply(state, value);
+}
+
 static int catalog_list(struct lockstep_state *state, struct lockstep_bytes limit)
 {
     struct lockstep_range rows = {.prefix = lockstep_text("row/")};
-    for (uint64_t left = catalog_field(limit, LIMIT_ROWS).value; left > 0 && lockstep_next(state, &rows); left--) {
-        uint8_t head[1 + LOCKSTEP_WIRE_VARINT_BYTES_MAX];
-        const uint8_t *end = lockstep_wire_put_head(head, ROWS_ROWS, rows.value.count);
-        lockstep_reply(state, (struct lockstep_bytes){head, (size_t)(end - head)});
-        lockstep_reply(state, rows.value);
-    }
+    for (uint64_t left = catalog_field(limit, LIMIT_ROWS).value; left > 0 && lockstep_next(state, &rows); left--)
+        catalog_reply_field(state, ROWS_ROWS, rows.value);
+    return 0;
+}
+
+/* In the order of the index, if there is one. */
+static int catalog_page(struct lockstep_state *state, struct lockstep_bytes request)
+{
+    const struct lockstep_wire_field token = catalog_field(request, PAGE_TOKEN);
+    struct lockstep_scan scan = {.table = &table, .index = table.indexes[0], .page_token = {token.bytes, token.count}};
+
+    for (int i = 0; i < ROWS_PER_PAGE && lockstep_scan_next(state, &scan); i++)
+        catalog_reply_field(state, PAGE_ROWS, scan.row);
+    catalog_reply_field(state, PAGE_TOKEN, lockstep_scan_token(state, &scan));
     return 0;
 }
 
@@ -199,6 +244,7 @@ static const struct lockstep_method methods[] = {
     {.path = "/catalog.v1.Catalog/Get", .kind = LOCKSTEP_METHOD_QUERY, .handler = catalog_get},
     {.path = "/catalog.v1.Catalog/List", .kind = LOCKSTEP_METHOD_QUERY, .handler = catalog_list},
     {.path = "/catalog.v1.Catalog/Scan", .kind = LOCKSTEP_METHOD_QUERY, .handler = catalog_scan},
+    {.path = "/catalog.v1.Catalog/Page", .kind = LOCKSTEP_METHOD_QUERY, .handler = catalog_page},
 };
 
 static const unsigned char descriptors[] = {
@@ -207,5 +253,5 @@ static const unsigned char descriptors[] = {
 
 static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
 
-LOCKSTEP_MANAGED("catalog", "1", .apply = catalog_apply, .query = catalog_query, .on_answer = catalog_on_answer,
-                 .service = &service, SCHEMA);
+LOCKSTEP_MANAGED("catalog", "1", .apply = catalog_apply, .query = catalog_query, .on_timer = catalog_on_timer,
+                 .on_answer = catalog_on_answer, .service = &service, .schema = &schema);

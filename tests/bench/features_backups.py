@@ -10,43 +10,52 @@ OFFSITE = f"OFFSITE_REMOTE=directory:remote sh {settings.SOURCE}/tools/dist/offs
 CATCH_UP = "lockstep watch key --from 1 --count $COUNT --backup continuous 2>notes; grep -q 'catching up' notes"
 
 
-def put_keys(bench: Workbench) -> None:
+def start_for_puts(bench: Workbench) -> None:
+    bench.start(bench.build.catalog())
     bench.write("commands", (f"put key{number * 7919 % bench.count} {number:080}" for number in range(bench.count)))
-    bench.shell("lockstep propose - <commands")
 
 
 def prepare_snapshot(bench: Workbench) -> None:
-    bench.start(bench.build.catalog())
-    put_keys(bench)
+    start_for_puts(bench)
+    bench.shell("lockstep propose - <commands")
 
 
 def follow_commands(bench: Workbench) -> None:
-    """Make a continuous backup with an empty base, so that all commands are in its log."""
+    """Make a continuous backup with an empty base, so that all lines of the file `commands` are in its log."""
 
     def has_copied_all() -> bool:
         ends = [int(log.name.split("-")[2]) for log in bench.directory.glob("continuous/*/log-*") if not log.suffix]
         return max(ends, default=0) >= index
 
-    bench.start(bench.build.catalog())
     follower = bench.spawn("backup", "follow", "continuous", "--every", "100ms")
     until(lambda: any(bench.directory.glob("continuous/*/base-*")), SECONDS_MAX, "a base")
-    put_keys(bench)
+    bench.shell("lockstep propose - <commands")
 
     index = bench.node.status_now().applied_index
     until(has_copied_all, SECONDS_MAX, "the log is copied")
     follower.terminate()
     follower.wait()
 
+
+def prepare_backup(bench: Workbench) -> None:
+    start_for_puts(bench)
+    follow_commands(bench)
+
     (bench.directory / "offsite").mkdir()
     bench.write("rclone.conf", ["[directory]", "type = local"])
     bench.environment["RCLONE_CONFIG"] = "rclone.conf"
 
 
-def lose_events(bench: Workbench) -> None:
-    follow_commands(bench)
+def forget_events(bench: Workbench) -> None:
+    """After a restart, the node no longer has the events before its snapshot."""
     bench.shell("lockstep member snapshot n1")
     bench.node.terminate()
     bench.node.cluster.start().ready()
+
+
+def lose_events(bench: Workbench) -> None:
+    prepare_backup(bench)
+    forget_events(bench)
 
 
 def start_plain(bench: Workbench) -> None:
@@ -55,8 +64,8 @@ def start_plain(bench: Workbench) -> None:
     bench.shell("lockstep propose change")
 
 
-def silent(name: str, item: str, command: str, is_new: bool = False) -> Row:
-    return Row(name, item, command, prints_items=False, is_new=is_new)
+def silent(name: str, item: str, command: str) -> Row:
+    return Row(name, item, command, prints_items=False)
 
 
 SCENARIOS = [
@@ -65,22 +74,22 @@ SCENARIOS = [
         prepare_snapshot,
         [
             silent("`backup create`", "command", "lockstep backup create --to file"),
-            silent("`member snapshot`", "key", "lockstep member snapshot n1", is_new=True),
+            silent("`member snapshot`", "key", "lockstep member snapshot n1"),
         ],
     ),
     Scenario(
         1_000_000,
         start_plain,
-        [silent("a snapshot in a fork", "object", "lockstep member snapshot n1", is_new=True)],
+        [silent("a snapshot in a fork", "object", "lockstep member snapshot n1")],
     ),
     Scenario(
         100_000,
-        follow_commands,
+        prepare_backup,
         [
             silent("`backup verify`", "command", "lockstep backup verify continuous"),
             silent("`machine replay --key`", "command", "lockstep machine replay continuous --key key0"),
             silent("an off-site copy", "command", OFFSITE),
         ],
     ),
-    Scenario(100_000, lose_events, [Row("`watch --backup`", "event", CATCH_UP, is_new=True)]),
+    Scenario(100_000, lose_events, [Row("`watch --backup`", "event", CATCH_UP)]),
 ]

@@ -4,7 +4,7 @@
 import collections
 import json
 
-from workbench import SECONDS_MAX, Row, Scenario, Workbench
+from workbench import CURL, SECONDS_MAX, Row, Scenario, Workbench
 
 from harness.waiting import until
 
@@ -15,7 +15,7 @@ CALLS_IN_FLIGHT = 32
 
 FROM_START = "--from 1 --count $COUNT"
 LIMIT = '"{\\"rows\\": $COUNT}"'
-CURL = "curl --silent --show-error --fail --noproxy '*' --header 'grpc-timeout: 10M' --json " + LIMIT
+POST = f"{CURL} --header 'grpc-timeout: 10M' --json {LIMIT}"
 SERVICE = "http://$LOCKSTEP_ENDPOINTS/catalog.v1.Catalog"
 
 
@@ -35,10 +35,14 @@ def propose_values(bench: Workbench, value: str) -> None:
     bench.shell("lockstep propose - <commands")
 
 
+def write_fills(bench: Workbench, first: int, end: int) -> None:
+    """Write the commands that add these rows."""
+    bench.write("commands", (f"fill {row} {min(FILL_ROWS, end - row)}" for row in range(first, end, FILL_ROWS)))
+
+
 def fill_table(bench: Workbench, is_indexed: bool = False) -> None:
     bench.start(bench.build.catalog(is_indexed))
-    firsts = range(0, bench.count, FILL_ROWS)
-    bench.write("commands", (f"fill {first} {min(FILL_ROWS, bench.count - first)}" for first in firsts))
+    write_fills(bench, 0, bench.count)
     bench.shell("lockstep propose - <commands")
 
     ids = [f"{number * 7919 % bench.count:09}" for number in range(CALLS)]
@@ -58,8 +62,7 @@ def prepare_index(bench: Workbench) -> None:
 
 def fill_indexed_table(bench: Workbench) -> None:
     fill_table(bench, is_indexed=True)
-    firsts = range(bench.count, 2 * bench.count, FILL_ROWS)
-    bench.write("commands", (f"fill {first} {min(FILL_ROWS, bench.count)}" for first in firsts))
+    write_fills(bench, bench.count, 2 * bench.count)
 
 
 def call_service(bench: Workbench) -> None:
@@ -109,13 +112,13 @@ SCENARIOS = [
         20_000,
         fill_table,
         [
-            Row("one JSON response over HTTP", "row", f"{CURL} {SERVICE}/List", prints_items=False),
-            Row("a JSON stream over HTTP", "row", f"{CURL} {SERVICE}/Scan"),
-            Row("`call`, one response", "row", f"lockstep call List {LIMIT}", prints_items=False, is_new=True),
-            Row("`call`, a stream", "row", f"lockstep call Scan {LIMIT}", is_new=True),
-            Row("`call -o json`, a stream", "row", f"lockstep call Scan {LIMIT} -o json", is_new=True),
-            Row("`call -`, queries", "call", "lockstep call Get - <ids", CALLS, is_new=True),
-            Row("`call -`, commands", "call", "lockstep call Put - <rows", CALLS, is_new=True),
+            Row("one JSON response over HTTP", "row", f"{POST} {SERVICE}/List", prints_items=False),
+            Row("a JSON stream over HTTP", "row", f"{POST} {SERVICE}/Scan"),
+            Row("`call`, one response", "row", f"lockstep call List {LIMIT}", prints_items=False),
+            Row("`call`, a stream", "row", f"lockstep call Scan {LIMIT}"),
+            Row("`call -o json`, a stream", "row", f"lockstep call Scan {LIMIT} -o json"),
+            Row("`call -`, queries", "call", "lockstep call Get - <ids", CALLS),
+            Row("`call -`, commands", "call", "lockstep call Put - <rows", CALLS),
         ],
     ),
     Scenario(
@@ -124,25 +127,25 @@ SCENARIOS = [
         [
             Row("`state list`", "key", "lockstep state list"),
             Row("`state list -o json`", "key", "lockstep state list -o json"),
-            Row("`state list --local`", "key", "lockstep state list --local", is_new=True),
-            Row("`list TABLE`", "row", "lockstep list row", is_new=True),
-            Row("`list TABLE -o json`", "row", "lockstep list row -o json", is_new=True),
-            Row("`list TABLE --export`", "row", "lockstep list row --export", is_new=True),
-            Row("`show TABLE/ID`", "run", repeated("lockstep show row/000000000"), RUNS, is_new=True),
+            Row("`state list --local`", "key", "lockstep state list --local"),
+            Row("`list TABLE`", "row", "lockstep list row"),
+            Row("`list TABLE -o json`", "row", "lockstep list row -o json"),
+            Row("`list TABLE --export`", "row", "lockstep list row --export"),
+            Row("`show TABLE/ID`", "run", repeated("lockstep show row/000000000"), RUNS),
             Row("`status`", "run", repeated("lockstep status"), RUNS),
         ],
     ),
     Scenario(
         200_000,
         prepare_index,
-        [Row("an upgrade that adds an index", "row", add_index, prints_items=False, is_new=True)],
+        [Row("an upgrade that adds an index", "row", add_index, prints_items=False)],
     ),
     Scenario(
         200_000,
         fill_indexed_table,
         [
-            Row("a scan through an index", "row", "lockstep query scan $COUNT", prints_items=False, is_new=True),
-            Row("inserts with an index", "row", "lockstep propose - <commands", prints_items=False, is_new=True),
+            Row("a scan through an index", "row", "lockstep query scan $COUNT", prints_items=False),
+            Row("inserts with an index", "row", "lockstep propose - <commands", prints_items=False),
         ],
     ),
 ]

@@ -25,9 +25,9 @@ def prepare(bench: Workbench, value_bytes: int = VALUE_BYTES) -> None:
     bench.shell("lockstep propose - <commands")
 
 
-def library_rows(name: str, item: str, arguments: str, is_new: bool = False, set_up: str = "") -> list[Row]:
+def library_rows(name: str, item: str, arguments: str, set_up: str = "") -> list[Row]:
     return [
-        Row(f"{language}: {name}", item, f"{set_up}{program} {arguments}", prints_items=False, is_new=is_new)
+        Row(f"{language}: {name}", item, f"{set_up}{program} {arguments}", prints_items=False)
         for language, program in PROGRAMS.items()
     ]
 
@@ -52,7 +52,7 @@ SCENARIOS = [
         prepare,
         [
             *library_rows("queries, 64 at a time", "query", "query $COUNT 64"),
-            *library_rows("`call()`, 64 at a time", "call", "call $COUNT 64", is_new=True),
+            *library_rows("`call()`, 64 at a time", "call", "call $COUNT 64"),
         ],
     ),
     Scenario(

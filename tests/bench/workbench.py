@@ -19,6 +19,7 @@ from harness.cluster import Cluster, Node  # noqa: E402
 
 SECONDS_MAX = 600  # of one command
 PR_SET_CHILD_SUBREAPER = 36
+CURL = "curl --silent --show-error --fail --noproxy '*'"
 
 # The processes count as idle if they use less than this share of a CPU during one interval.
 IDLE_SHARE = 0.03
@@ -62,9 +63,10 @@ class Build:
             programs.run(self.program, "machine", "build", *paths, "--out", path, *(["--flags", flags] * bool(flags)))
         return str(path)
 
-    def catalog(self, is_indexed: bool = False) -> str:
-        name, flags = ("indexed", "-DINDEXED") if is_indexed else ("catalog", "")
-        return self.plugin(name, "tests/bench/catalog.c", "tests/bench/catalog.proto", flags=flags)
+    def catalog(self, is_indexed: bool = False, has_feed: bool = False) -> str:
+        flags = ["-DINDEXED"] * is_indexed + ["-DFEED"] * has_feed
+        sources = ("tests/bench/catalog.c", "tests/bench/catalog.proto")
+        return self.plugin("catalog" + "".join(flags), *sources, flags=" ".join(flags))
 
 
 class Workbench(contextlib.ExitStack):
@@ -78,11 +80,18 @@ class Workbench(contextlib.ExitStack):
         self.directory = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(dir=parent)))
         self.environment = {"PATH": f"{build.directory}:{os.environ['PATH']}", "COUNT": str(count)}
 
-    def start(self, machine: str, **sections: dict[str, str]) -> None:
-        """Start a cluster of one node. It takes no snapshot unless it is asked to."""
+    def start(self, machine: str, clients: dict[str, list[str]] | None = None, **sections: dict[str, str]) -> None:
+        """Start a cluster of one node. It takes no snapshot unless it is asked to.
+
+        clients: permissions by name. The node then requires TLS, and self.clients has their certificates.
+        """
         # The harness has a smaller ring than the default.
-        cluster = Cluster(self.directory, 1, machine, "bench", sections, ring=64 << 20)
+        cluster = Cluster(self.directory, 1, machine, "bench", sections, ring=64 << 20, tls=bool(clients))
         self.enter_context(contextlib.closing(cluster))
+        self.clients = {name: cluster.grant(name, permissions) for name, permissions in (clients or {}).items()}
+        if clients:
+            self.environment |= cluster.identity.environment()
+
         (self.node,) = cluster.nodes
         self.node.program = self.build.program
         cluster.start().ready()
@@ -147,11 +156,11 @@ def cpu_seconds() -> float:
             return reaped.ru_utime + reaped.ru_stime + descendants_cpu_seconds(os.getpid())
 
 
-def cpu_seconds_when_idle() -> float:
+def cpu_seconds_when_idle(idle_share: float = IDLE_SHARE) -> float:
     """Wait for the end of background work, such as a compaction."""
     seconds = cpu_seconds()
     while True:
         time.sleep(IDLE_INTERVAL_SECONDS)
         before, seconds = seconds, cpu_seconds()
-        if seconds - before < IDLE_SHARE * IDLE_INTERVAL_SECONDS:
+        if seconds - before < idle_share * IDLE_INTERVAL_SECONDS:
             return before

@@ -253,32 +253,21 @@ class Gateway(Case):
             say(f"behind 150 expensive commands of another caller, a caller waited for {waited}")
             self.assertEqual(len({call.result().number for call in flood}), 150)
 
-    def cpu_seconds_for(self, channel, metadata):
+    def call_as(self, channel, callers):
         add = method(channel, "Add")
-        before = process.cpu_seconds(self.node.popen.pid)
         with futures.ThreadPoolExecutor(16) as pool:
-            list(pool.map(lambda pairs: add(Note(number=1), SECONDS, pairs), metadata))
-        return process.cpu_seconds(self.node.popen.pid) - before
+            list(pool.map(lambda name: add(Note(number=1), SECONDS, [("lockstep-caller", name)]), callers))
 
     @full_length_only
     def test_many_callers_add_no_metrics(self):
-        """Also prints what a caller costs. The other client sends a header of the same size."""
-        direct, proxy = (
-            self.enterContext(grpc.secure_channel(self.node.client_endpoint, identity.grpc()))
-            for identity in (self.client, self.proxy)
-        )
-        self.cpu_seconds_for(direct, [()] * 1000)
+        proxy = self.enterContext(grpc.secure_channel(self.node.client_endpoint, self.proxy.grpc()))
+        self.call_as(proxy, ["ada"] * 1000)
         lines = len(self.node.get("/metrics")[1].splitlines())
 
-        of_client = of_callers = 0
         for first in range(0, 100_000, 5000):
-            names = [f"caller-{number}" for number in range(first, first + 5000)]
-            of_client += self.cpu_seconds_for(direct, [[("ignored--caller", name)] for name in names])
-            of_callers += self.cpu_seconds_for(proxy, [[("lockstep-caller", name)] for name in names])
+            self.call_as(proxy, [f"caller-{number}" for number in range(first, first + 5000)])
             self.restart_hang_timer()
 
-        say(f"CPU time of the node for each call: {10 * of_client:.1f} us for one client, ")
-        say(f"{10 * of_callers:.1f} us for 100,000 callers ({of_callers / of_client - 1:+.1%})")
         self.assertEqual(len(self.node.get("/metrics")[1].splitlines()), lines)
 
 

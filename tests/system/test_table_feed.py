@@ -1,14 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """A table's changes as events, on real nodes. test_tutorial.py follows the guide.
 
-LOCKSTEP_FEED_ROWS   the sizes of the table in LargeTable (default: 50000; at full length 50000,5000000)
+LOCKSTEP_FEED_ROWS   the size of the table in LargeTable (default: 50000; at full length 5000000)
 """
 
 import base64
 import json
 import os
 import subprocess
-import tempfile
 import time
 
 from harness import process, settings
@@ -74,14 +73,10 @@ class Feed(FeedCase):
 
 
 class LargeTable(FeedCase):
-    """Prints what a feed costs the writer, and how fast a consumer gets it."""
+    """Also prints how long a consumer takes, and its memory. `./dev bench features` has the cost of a row."""
 
-    SIZES = os.environ.get("LOCKSTEP_FEED_ROWS") or ("50000,5000000" if settings.FULL else "50000")
+    ROWS = int(os.environ.get("LOCKSTEP_FEED_ROWS") or (5_000_000 if settings.FULL else 50_000))
     BATCH = 1000
-
-    def start_for(self, rows, has_feed):
-        self.start(self.version(has_feed), directory=tempfile.mkdtemp(dir=self.directory))
-        self.lockstep("state", "quota", f"{max(rows * 400, 1 << 26)}B", "--to", self.source)
 
     def fill_seconds(self, rows):
         began = time.monotonic()
@@ -103,12 +98,11 @@ class LargeTable(FeedCase):
         self.assertEqual(consumer.returncode, 0)
         return usage.ru_maxrss >> 10
 
-    def measure(self, rows):
-        self.start_for(rows, has_feed=False)
-        plain_seconds = self.fill_seconds(rows)
-        self.node.kill()
+    def test_a_consumer_gets_every_row_live_and_from_the_backup(self):
+        rows = self.ROWS
+        self.start(self.version(has_feed=True))
+        self.lockstep("state", "quota", f"{max(rows * 400, 1 << 26)}B", "--to", self.source)
 
-        self.start_for(rows, has_feed=True)
         self.follow("--every", "100ms")
         began = time.monotonic()
         live = self.start_consumer(rows, "--backup", self.folder)
@@ -125,13 +119,8 @@ class LargeTable(FeedCase):
         mebibytes = self.await_consumer(self.start_consumer(rows, "--backup", self.folder))
         replay_seconds = time.monotonic() - began
 
-        say(f"{rows:,} rows: written in {plain_seconds:.2f} s without a feed")
-        say(f"  with a feed, a backup and a live consumer in {feed_seconds:.2f} s, received after {live_seconds:.2f} s")
+        say(f"{rows:,} rows: written in {feed_seconds:.2f} s, and received live after {live_seconds:.2f} s")
         say(f"  from the backup in {replay_seconds:.2f} s, with at most {mebibytes} MiB of memory in one process")
-
-    def test_a_consumer_gets_every_row_live_and_from_the_backup(self):
-        for rows in map(int, self.SIZES.split(",")):
-            self.measure(rows)
 
 
 if __name__ == "__main__":

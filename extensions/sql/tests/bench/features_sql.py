@@ -19,5 +19,6 @@ def insert_rows(bench: Workbench) -> None:
     bench.shell("lockstep propose --lines - <statements")
 
 
+# The build of the last release has no SQL.
 EXPORT = Row("`list TABLE --export`, SQL", "row", "lockstep list notes --export", is_new=True)
 SCENARIOS = [Scenario(200_000, insert_rows, [EXPORT])] if (settings.BUILD / "sql.so").exists() else []
