@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Draws results as SVG: the comparison of two systems, or a figure over time.
+"""Draws results as SVG: a comparison of systems, or a figure over time.
 
 The colours suit a light and a dark page, so the picture has no background.
 """
@@ -11,17 +11,20 @@ from servers import number_text
 
 COLOURS, TEXT_COLOUR = ("#2f81f7", "#9198a1"), "#737c88"
 LINE_COLOURS = (COLOURS[0], "#1b9e77", "#a371f7", "#d29922", "#db61a2", "#39a9b8", COLOURS[1])
+SYSTEM_COLOURS = {"lockstep": COLOURS[0], "PostgreSQL": "#d29922", "etcd": COLOURS[1]}
 PANEL_WIDTH, BAR_WIDTH, BAR_HEIGHT, ROW_HEIGHT = 380, 280, 13, 56
 
 
-def draw(names, rows, footer):
-    """rows: (whether more is better, load, unit, the value of each system). Each row has its own scale, from zero."""
+def draw(rows, footer):
+    """rows: (whether more is better, load, unit, the values of two systems by name). A name may end with a version.
+    Each row has its own scale, from zero."""
     shapes = []
 
     def text(x, y, words, attributes=""):
         shapes.append(f'<text x="{x:.0f}" y="{y}"{attributes}>{words}</text>')
 
-    def bar(x, y, width, colour, words):
+    def bar(x, y, width, system, words):
+        colour = SYSTEM_COLOURS[system.split()[0]]
         shapes.append(f'<rect x="{x}" y="{y}" width="{width:.1f}" height="{BAR_HEIGHT}" rx="2" fill="{colour}"/>')
         text(x + width + 6, y + BAR_HEIGHT - 2, words)
 
@@ -29,20 +32,20 @@ def draw(names, rows, footer):
     for x, more_is_better in ((0, True), (PANEL_WIDTH, False)):
         text(x, 16, f"{'More' if more_is_better else 'Less'} is better", ' font-size="15" font-weight="600"')
         y = 42
-        for _, load, unit, *values in (row for row in rows if row[0] == more_is_better):
+        for _, load, unit, values in (row for row in rows if row[0] == more_is_better):
             text(x, y, f'<tspan font-weight="600">{load}</tspan> ({unit})')
-            for number, value in enumerate(values):
+            for number, (system, value) in enumerate(values.items()):
                 bar(
                     x,
                     y + 7 + number * (BAR_HEIGHT + 2),
-                    max(BAR_WIDTH * value / max(values), 1),
-                    COLOURS[number],
+                    max(BAR_WIDTH * value / max(values.values()), 1),
+                    system,
                     number_text(value),
                 )
             y += ROW_HEIGHT
         bottom = max(bottom, y)
-    for number, name in enumerate(names):
-        bar(number * 100, bottom - 8, BAR_HEIGHT, COLOURS[number], name)
+    for number, system in enumerate(dict.fromkeys(system for *_, values in rows for system in values)):
+        bar(number * 150, bottom - 8, BAR_HEIGHT, system, system)
     text(0, bottom + 26, footer, ' font-size="12"')
     return document(2 * PANEL_WIDTH - 40, bottom + 32, shapes)
 

@@ -37,6 +37,19 @@ typescript = harness_module("typescript", "typescript")
 # Under full load a node of a small host may be silent for a second, and an election would fail the calls in flight.
 ELECTION_MS = 10_000
 
+TCP = {"delay_ms": 0}
+CLOUD = {"flush_ms": 2, "delay_ms": 0.5}  # three availability zones with network storage
+
+# For clusters that take turns. An idle one would otherwise take snapshots during the others' turns, and into its own.
+NO_TIMED_SNAPSHOTS = {"storage": {"snapshot_work": "24h"}}
+
+
+def check_cloud_latency(results):
+    """A server that flushed in another way, such as O_DSYNC, would escape the slow disk and win unfairly."""
+    least_us = 1000 * (CLOUD["flush_ms"] + 2 * CLOUD["delay_ms"])
+    for name, result in results.items():
+        assert result["p50"] >= least_us, f"{name} is faster than the cloud profile allows: {result}"
+
 
 def slow_flush(ms):
     """Return the command that runs a server with this much added to each flush (slow_flush.c)."""
@@ -226,8 +239,8 @@ class Load:
         }
 
 
-def in_turns(rounds, rows, systems):
-    """Call each function of `rows` with each of `systems`, and return the medians as result[row][system][figure].
+def in_turns(rounds, rows, systems, average=statistics.median):
+    """Call each function of `rows` with each of `systems`, and return the averages as result[row][system][figure].
     The systems take turns, so that a slow moment of the host affects all of them."""
     results = collections.defaultdict(lambda: collections.defaultdict(list))
     for number in range(rounds):
@@ -237,7 +250,7 @@ def in_turns(rounds, rows, systems):
                 results[row][name].append(measure(systems[name]))
     return {
         row: {
-            name: {figure: statistics.median(run[figure] for run in runs) for figure in runs[0]}
+            name: {figure: average(run[figure] for run in runs) for figure in runs[0]}
             for name, runs in by_system.items()
         }
         for row, by_system in results.items()

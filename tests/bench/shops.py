@@ -28,8 +28,10 @@ class Shop(Lockstep):
 
     api = "shop"
 
-    def __init__(self, parent: str, program: programs.Program, plugin: pathlib.Path, has_keys: bool) -> None:
-        super().__init__(parent, plugin, program=program.path, delay_ms=0, tls=True)
+    def __init__(
+        self, parent: str, program: programs.Program, plugin: pathlib.Path, has_keys: bool, **sections: dict[str, str]
+    ) -> None:
+        super().__init__(parent, plugin, program=program.path, delay_ms=0, tls=True, **sections)
         self.order_count = 0
 
         # Each release gets the keys that its channel files generate.

@@ -9,6 +9,7 @@ from harness.case import Case, main
 
 FIGURE = r"[^|]*\| [\d,.]+"  # the rest of a row's name, and the number in the next cell
 SMALL_SERVICE = "--orders 2000 --calls 1000 --rounds 1 --seconds 0.2"
+GUIDE = "docs/performance.md"
 
 
 def needs(*extensions):
@@ -16,7 +17,7 @@ def needs(*extensions):
     return lambda test: test if set(extensions) <= settings.EXTENSIONS else None
 
 
-class Benchmarks(Case):
+class BenchmarkCase(Case):
     @classmethod
     def setUpClass(cls):
         programs.run("ninja", "-C", settings.BUILD, "benchmarks")
@@ -34,23 +35,33 @@ class Benchmarks(Case):
         for name in names:
             self.assertRegex(out, name + FIGURE)
 
-    @needs("etcd", "typescript")
-    def test_run_and_service_replace_every_table_of_the_guide_and_nothing_else(self):
-        tree, page = pathlib.Path(self.directory), "docs/performance.md"
+    def empty_guide(self, names):
+        """Copy the guide without the tables whose names match, and return the copy's tree."""
+        self.tables = rf"(?s)(<!-- bench: (?!end){names} -->\n)"
+        self.empty = re.sub(self.tables + r".*?(?=<!-- bench: end)", r"\1", (settings.SOURCE / GUIDE).read_text())
+
+        tree = pathlib.Path(self.directory)
         (tree / "docs").mkdir()
-        empty = re.sub(
-            r"(?s)(<!-- bench: (?!end)\w+ -->\n).*?(?=<!-- bench: end)", r"\1", (settings.SOURCE / page).read_text()
-        )
-        (tree / page).write_text(empty)
+        (tree / GUIDE).write_text(self.empty)
+        return tree
+
+    def check_only_the_empty_tables_are_filled(self, tree):
+        emptied = re.subn(self.tables + r"[^<]*\d \|[^<]*", r"\1", (tree / GUIDE).read_text())
+        self.assertEqual(emptied, (self.empty, len(re.findall(self.tables, self.empty))))
+
+
+class Benchmarks(BenchmarkCase):
+    @needs("etcd", "typescript")
+    def test_run_and_service_replace_their_tables_of_the_guide_and_nothing_else(self):
+        tree = self.empty_guide(r"(?!services_)\w+")
 
         options = "--compare --ring --scale --minutes 0.01 --length 0.01 --rounds 1"
         self.bench("run", options, "--dir", tree, "--tree", tree)
         self.bench("service", SMALL_SERVICE, "--no-release", "--publish", "--dir", tree, "--tree", tree)
 
-        filled = re.subn(r"(?s)(<!-- bench: (?!end)\w+ -->\n)[^<]*\d \|[^<]*", r"\1", (tree / page).read_text())
-        self.assertEqual(filled, (empty, empty.count("<!-- bench: end")))
+        self.check_only_the_empty_tables_are_filled(tree)
         self.assertIn("leader frozen", (tree / "docs/speed.svg").read_text())
-        self.assertIn("the shop", (tree / "docs/summary.svg").read_text())
+        self.assertIn("leader killed", (tree / "docs/summary.svg").read_text())
 
     def test_service_measures_the_shop_in_two_builds(self):
         out = self.bench("service", SMALL_SERVICE, "--old-build", settings.BUILD, "--dir", self.directory)
@@ -59,6 +70,8 @@ class Benchmarks(Case):
     def test_features_measures_the_rows_of_the_core_and_of_the_extensions(self):
         out = self.bench("features", "--scale 0.001 --rounds 1 --no-release", "--dir", self.directory)
         for row in ("`tail -o json`", "`watch --backup`", "`machine run`, queries"):
+            self.check_rows(out, row + r" \| \w+ \| [\d,]+")
+        for row in ("`watch --backup` of a feed", "a proxy's callers", "firing timers, state on disk"):
             self.check_rows(out, row + r" \| \w+ \| [\d,]+")
         if "etcd" in settings.EXTENSIONS:
             self.check_rows(out, r"`import etcd` \| key \| [\d,]+")
@@ -130,6 +143,22 @@ class Benchmarks(Case):
             "sql", "--only statements --rounds 1", "--dir", self.directory, directory="extensions/sql/tests/bench"
         )
         self.check_rows(out, "INSERT", "SELECT", "UPDATE")
+
+
+class Services(BenchmarkCase):
+    """Needs micromamba, for PostgreSQL."""
+
+    def test_services_checks_both_systems_and_publishes_its_tables_and_the_plot(self):
+        tree = self.empty_guide(r"services_\w+")
+
+        # Without --dir, because the user nobody must be able to reach PostgreSQL's data.
+        options = "--rounds 1 --seconds 0.1 --scale 0.002 --publish"
+        out = self.bench("services/run", options, "--old-build", settings.BUILD, "--tree", tree)
+
+        self.check_rows(out, "state machine's thread", r"transfers, contended \| 64", r"TPC-C-like \| 64")
+        self.check_only_the_empty_tables_are_filled(tree)
+        for words in ("the shop", "TPC-C-like", "PostgreSQL 18", "leader killed", "etcd"):
+            self.assertIn(words, (tree / "docs/summary.svg").read_text())
 
 
 if __name__ == "__main__":

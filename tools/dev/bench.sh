@@ -15,7 +15,7 @@ bench() {
     build_optimised benchmarks
 
     if [[ ${1:--} != -* ]]; then
-        for program in {.,extensions/*}/tests/bench/"$1"; do
+        for program in {.,extensions/*}/tests/bench/"$1"{,/run}; do
             if [ -f "$program" ] && [ -x "$program" ]; then exec "$program" "${@:2}"; fi
         done
         die "bench: there is no benchmark '$1'; tests/bench/README.md lists them"

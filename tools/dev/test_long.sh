@@ -244,7 +244,7 @@ long_tools() {
     ensure build test typescript node system rclone
     built || return
 
-    check "every benchmark, briefly" system_python tests/system/test_benchmarks.py
+    check "every benchmark, briefly" system_python tests/system/test_benchmarks.py Benchmarks
     check "services of Dapr, Google and gRPC (npm's registry)" system_python tests/system/test_published.py
 
     has_micromamba "$guide" || return 0
@@ -252,6 +252,7 @@ long_tools() {
     check "$guide" system_python tests/system/test_guide.py ServiceWithGrpcurl
     check "changes to a .proto file, against buf's rules" system_python tests/system/test_upgrade_plans.py AgainstBuf
     check "docs/data.md, with DuckDB" system_python tests/system/test_export.py DuckDb
+    check "the benchmark beside PostgreSQL, briefly" system_python tests/system/test_benchmarks.py Services
 }
 
 # ---- the suite core: a copy of the tree, without some or all extensions ----

@@ -133,6 +133,12 @@ def optimised_release(*targets):
     return build
 
 
+def release_for_benchmark(build=None):
+    """The last release, for a benchmark that compiles plugins. build: an existing build within its sources."""
+    build = (build or optimised_release("lockstep-transcode.so", "sdk/liblockstep-machine.a")).resolve()
+    return Program(next(parent for parent in build.parents if (parent / "examples/shop").is_dir()), build)
+
+
 def compiled(source, options, targets):
     program = Program(source, source / "build")
     with alone():
