@@ -4,7 +4,6 @@
 // Benchmarks build this file with the previous release too, so it uses only what the headers of 0.6.0 have.
 #include <algorithm>
 #include <array>
-#include <format>
 #include <optional>
 #include <random>
 #include <ranges>
@@ -41,13 +40,21 @@ constexpr Table<Stock> kStock("stock");                    // (w, i)
 constexpr lockstep::Schema kSchema(kWarehouses, kDistricts, kCustomers, kHistory, kOrders, kUndelivered, kLines, kItems,
                                    kStock);
 
+// std::format() takes long to compile, and the cost test builds this file on every run.
+static std::string join(std::initializer_list<uint32_t> numbers)
+{
+    std::string text;
+    for (const uint32_t number : numbers) text.append(text.empty() ? "" : " ").append(std::to_string(number));
+    return text;
+}
+
 // --- lookups ---
 
 template <class Row>
 static Row require_row(const Table<Row> &table, State state, const Key &id)
 {
     std::optional<Row> row = table.get(state, id);
-    if (!row) throw lockstep::Error(LOCKSTEP_GRPC_NOT_FOUND, std::format("there is no such {}", table.name));
+    if (!row) throw lockstep::Error(LOCKSTEP_GRPC_NOT_FOUND, std::string("there is no such ") + table.name);
     return std::move(*row);
 }
 
@@ -180,8 +187,7 @@ static int Payment(State state, const PaymentRequest &request)
 
     const bool has_bad_credit = customer.credit() == "BC";
     if (has_bad_credit) {
-        const std::string data = std::format("{} {} {} {} {} {}|{}", customer.c(), customer.d(), customer.w(), d, w,
-                                             amount, customer.data());
+        const std::string data = join({customer.c(), customer.d(), customer.w(), d, w, amount}) + "|" + customer.data();
         customer.set_data(data.substr(0, 500));
     }
     kCustomers.put(state, Key(customer.w(), customer.d(), customer.c()), customer);
@@ -273,7 +279,7 @@ static int StockLevel(State state, const StockLevelRequest &request)
 static void check_district(State state, std::string_view id, const District &district, Totals &totals)
 {
     const auto expect = [&](int condition, bool holds) {
-        if (!holds) totals.add_broken(std::format("{} in ({}, {})", condition, district.w(), district.d()));
+        if (!holds) totals.add_broken(std::to_string(condition) + " in " + join({district.w(), district.d()}));
     };
 
     uint64_t last_o = 0, line_count = 0;
@@ -300,7 +306,7 @@ static int Check(State state, const Nothing &)
             check_district(state, id, district, totals);
             ytd += district.ytd();
         }
-        if (ytd != warehouse.ytd()) totals.add_broken(std::format("1 in {}", warehouse.w()));
+        if (ytd != warehouse.ytd()) totals.add_broken("1 in " + std::to_string(warehouse.w()));
     }
 
     totals.set_holds(totals.broken().empty());
@@ -448,8 +454,7 @@ private:
                                                   "ESE", "ANTI",  "CALLY", "ATION", "EING"};
         const uint32_t skew = pick(0, 255);
         const uint32_t number = c <= 1000 ? c - 1 : ((skew | pick(0, 999)) + 157) % 1000;
-        return std::format("{}{}{}", kSyllables.at(number / 100), kSyllables[number / 10 % 10],
-                           kSyllables[number % 10]);
+        return std::string(kSyllables.at(number / 100)) + kSyllables[number / 10 % 10] + kSyllables[number % 10];
     }
 
     State state_;
