@@ -4,9 +4,12 @@
  *   rewrite  changes every value
  *   devour   takes scratch memory again and again
  *   scan     reads every value
+ *   cache    replies with the number of equal blocks that malloc() keeps in its thread cache
  *
- * Any other command is a key, which gets a value of 1 MiB. Each command replies with the number of keys.
+ * Any other command is a key, which gets a value of 1 MiB. The other commands reply with the number of keys.
  * Any query reads every value. */
+#include <malloc.h>
+
 #include "lockstep/state.h"
 
 static bool hungry_is(struct lockstep_bytes command, const char *word)
@@ -14,8 +17,23 @@ static bool hungry_is(struct lockstep_bytes command, const char *word)
     return command.count == strlen(word) && memcmp(command.at, word, command.count) == 0;
 }
 
+/* mallinfo2() counts a cached block as being in use. */
+static size_t hungry_count_cached_blocks(void)
+{
+    enum { COUNT = 1000, CHUNK_BYTES = 912 };
+    void *volatile blocks[COUNT];
+    for (size_t i = 0; i < COUNT; i++) blocks[i] = malloc(CHUNK_BYTES - sizeof(size_t));
+
+    const size_t used_bytes = mallinfo2().uordblks;
+    for (size_t i = 0; i < COUNT; i++) free(blocks[i]);
+    return COUNT - (used_bytes - mallinfo2().uordblks) / CHUNK_BYTES;
+}
+
 static int hungry_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
+    if (hungry_is(command, "cache"))
+        return lockstep_reply(state, lockstep_format(state, "%zu", hungry_count_cached_blocks()));
+
     static char filling[1 << 20];
     const struct lockstep_bytes value = {filling, sizeof filling};
     struct lockstep_range all = {0};

@@ -75,6 +75,17 @@ class Memory(HungryCase):
         self.assertEqual(node.write(b"0").reply, b"100")
         self.assertEqual(metric(node, "machine_faults_total"), 0)
 
+    def test_malloc_has_a_larger_cache_unless_the_operator_sets_its_size(self):
+        node = self.start(0)
+        for tunables, blocks in (("", 128), ("glibc.malloc.arena_max=2", 128), ("glibc.malloc.tcache_count=20", 20)):
+            if tunables:
+                node.terminate()
+                node.environment["GLIBC_TUNABLES"] = tunables
+                self.nodes.start().settled()
+
+            # A few blocks are larger than requested, and so have another cache.
+            self.assertAlmostEqual(int(node.write(b"cache").reply), blocks, delta=blocks // 2)
+
 
 class Cgroups(HungryCase):
     def test_a_large_entry_and_a_runaway_command_meet_the_oom_killer(self):
