@@ -112,6 +112,8 @@ enum { RUNTIMES = sizeof runtimes / sizeof runtimes[0] };
 
 /* Variables that compilers add, and protoc. */
 #define COMPILER_VARIABLES "completed.* __* DW.ref.* _ZStL8__ioinit _ZGV* *_2eproto* *_default_instance_*"
+/* What state.hpp keeps between calls, which affects no result. */
+#define WRAPPER_VARIABLES "_ZN8lockstep6detail* _ZZN8lockstep6detail*"
 /* Only a sandbox has this symbol, and its other symbols are lockstep's own. */
 #define SANDBOX_SYMBOL "lockstep_sandbox"
 /* `machine build` defines a symbol with this prefix for each import that libstdc++ would otherwise hide. */
@@ -266,7 +268,7 @@ static void lint_read_symbols(struct lint *lint, const struct version_file *file
         if (is_in_runtime_file && ELF64_ST_BIND(symbol.st_info) == STB_LOCAL) continue;
 
         const bool is_variable = table.sh_type == SHT_SYMTAB && elf_is_variable(file, &symbol);
-        if (is_variable && !symbol_is_among(name.text, COMPILER_VARIABLES) &&
+        if (is_variable && !symbol_is_among(name.text, COMPILER_VARIABLES " " WRAPPER_VARIABLES) &&
             !symbol_is_of_runtime(lint, name.text, true))
             lint_add_symbol(lint, HAZARD_STATICS, name.text);
 

@@ -164,7 +164,13 @@ class Wrapper(LanguageCase):
         self.check(("views", "viewed=viewed,aa,pp,dd"))
 
     def test_serialize_rejects_exactly_what_the_parser_rejects(self):
-        self.check(("texts", "equal"), ("depths", "equal"))
+        self.check(("texts", "equal"), ("sizes", "equal"), ("depths", "equal"))
+
+    def test_a_request_reuses_only_the_memory_of_a_small_earlier_one(self):
+        self.check(("small request", "113,0 reused,"), ("large request", "20015,0,"), ("nested request", "0,2,"))
+
+        # The kit must not blame the author for that memory. The allowed variable is an extension in legacy.proto.
+        self.assertNotIn("static variables", self.machine("check wrapper.so --allow _ZN6legacy2v15extraE"))
 
     def test_invalid_text_fails_the_call_with_the_name_of_its_field(self):
         fault = "1002: cannot encode a notes.v1.Note: the field notes.v1.Note.tags has invalid UTF-8"

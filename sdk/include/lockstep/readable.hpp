@@ -60,6 +60,25 @@ inline size_t count_ascii(std::string_view text)
     return count;
 }
 
+/* This is quicker than count_ascii(), because it has no branch for each byte. */
+inline bool is_ascii(std::string_view text)
+{
+    uint64_t bits = 0, word = 0;
+    if (text.size() < sizeof word) {
+        for (const char byte : text) bits |= static_cast<uint8_t>(byte);
+        return bits < 0x80;
+    }
+
+    /* The last word may overlap the one before it. */
+    const char *const last = text.data() + text.size() - sizeof word;
+    std::memcpy(&bits, last, sizeof bits);
+    for (const char *at = text.data(); at < last; at += sizeof word) {
+        std::memcpy(&word, at, sizeof word);
+        bits |= word;
+    }
+    return (bits & 0x8080808080808080) == 0;
+}
+
 inline bool is_utf8(std::string_view text)
 {
     for (;;) {
@@ -75,6 +94,13 @@ inline bool is_utf8(std::string_view text)
 /* Remove a varint from the start of the bytes. Returns false if there is none. */
 inline bool take_varint(std::string_view &rest, uint64_t &ret)
 {
+    /* Most tags and lengths have one byte. */
+    if (!rest.empty() && static_cast<uint8_t>(rest.front()) < 0x80) {
+        ret = static_cast<uint8_t>(rest.front());
+        rest.remove_prefix(1);
+        return true;
+    }
+
     ret = 0;
     for (int shift = 0; shift < 64 && !rest.empty(); shift += 7) {
         const auto byte = static_cast<uint8_t>(rest.front());
@@ -113,6 +139,13 @@ inline bool take_field(std::string_view &rest, int &ret_number, std::string_view
     return true;
 }
 
+/* Whether the bytes are readable at this depth, whatever their type. That holds for short ASCII, because each level of
+ * nesting takes two bytes. */
+inline bool is_harmless(std::string_view contents, int depth)
+{
+    return contents.size() / 2 < static_cast<size_t>(kNestingMax - depth) && is_ascii(contents);
+}
+
 /* Inspect the encoding of a message that lies `depth` levels below the outermost one. */
 template <class Descriptor>
 Suspicion inspect(const Descriptor *type, std::string_view encoded, int depth = 0)
@@ -121,11 +154,7 @@ Suspicion inspect(const Descriptor *type, std::string_view encoded, int depth = 
         int number = 0;
         std::string_view contents;
         if (!take_field(encoded, number, contents)) return {Suspicion::kUnchecked};
-        if (contents.data() == nullptr) continue;
-
-        /* Short ASCII is harmless in a field of any type, because each level of nesting takes two bytes. */
-        const bool is_shallow = contents.size() / 2 < static_cast<size_t>(kNestingMax - depth);
-        if (is_shallow && count_ascii(contents) == contents.size()) continue;
+        if (contents.data() == nullptr || is_harmless(contents, depth)) continue;
 
         const auto *field = type->FindFieldByNumber(number);
         if (field == nullptr) {

@@ -79,18 +79,55 @@ inline lockstep_bytes bytes(std::string_view text)
     return {text.data(), text.size()};
 }
 
-/* Parse a message. Returns nullopt if the bytes are malformed. */
-template <Message M>
-std::optional<M> parse(std::string_view encoded)
-{
-    M message;
-    if (encoded.size() > INT_MAX || !message.ParseFromArray(encoded.data(), static_cast<int>(encoded.size())))
-        return std::nullopt;
-    return message;
-}
-
 namespace detail
 {
+
+template <Message M>
+bool parse_into(M &message, std::string_view encoded)
+{
+    return encoded.size() <= INT_MAX && message.ParseFromArray(encoded.data(), static_cast<int>(encoded.size()));
+}
+
+/* Keeps a message between two uses, so that parsing reuses the memory of its strings and lists. Parsing also clears the
+ * message, so no result depends on an earlier use. Hidden variables are never shared with another plugin. */
+template <Message M>
+class __attribute__((visibility("hidden"))) Spare
+{
+public:
+    /* Return a message into which the caller will parse so many bytes. */
+    static std::unique_ptr<M> take(size_t encoded_bytes)
+    {
+        parsed_bytes_ += encoded_bytes;
+        return message_ ? std::move(message_) : std::make_unique<M>();
+    }
+
+    static void give_back(std::unique_ptr<M> message)
+    {
+        if (parsed_bytes_ <= kParsedBytesMax)
+            message_ = std::move(message);
+        else
+            parsed_bytes_ = 0;
+    }
+
+private:
+    /* A message can grow with each use, and never shrinks. So it is freed once it has seen this much. */
+    static constexpr size_t kParsedBytesMax = 16 << 10;
+
+    static inline std::unique_ptr<M> message_;
+    static inline size_t parsed_bytes_ = 0;
+};
+
+/* A generated class, which is final, looks its reflection up on each call. That costs as much as parsing a field. */
+template <Message M>
+__attribute__((visibility("hidden"))) auto *reflection_of(const M &message)
+{
+    if constexpr (std::is_final_v<M>) {
+        static const auto *const reflection = message.GetReflection();
+        return reflection;
+    } else {
+        return message.GetReflection();
+    }
+}
 
 /* Return the full name of a field that has the wrong wire type, or "". protobuf treats such a field as unknown, so the
  * bytes of another message type often parse without an error. Truly unknown fields and enum values are fine: a later
@@ -98,7 +135,7 @@ namespace detail
 template <Message M>
 std::string_view find_mistyped_field(const M &message)
 {
-    const auto &unknown = message.GetReflection()->GetUnknownFields(message);
+    const auto &unknown = reflection_of(message)->GetUnknownFields(message);
 
     for (int i = 0; i < unknown.field_count(); i++) {
         const auto *field = message.GetDescriptor()->FindFieldByNumber(unknown.field(i).number());
@@ -107,24 +144,42 @@ std::string_view find_mistyped_field(const M &message)
     return {};
 }
 
-/* Serialize a message with its map fields in key order, whether or not the result can be read. */
-template <Message M, class Sink = google::protobuf::io::ArrayOutputStream,
-          class Encoder = google::protobuf::io::CodedOutputStream>
-std::string encode(const M &message)
+/* A serialized message with its map fields in key order, whether or not it can be read. A small one needs no heap. */
+class Encoded
 {
-    const size_t size = message.ByteSizeLong();
-    if (size > INT_MAX || !message.IsInitialized())
-        throw Error(LOCKSTEP_FAULTED, std::string(message.GetTypeName()) + " lacks a required field, or is too large");
+public:
+    template <Message M, class Sink = google::protobuf::io::ArrayOutputStream,
+              class Encoder = google::protobuf::io::CodedOutputStream>
+    explicit Encoded(const M &message)
+    {
+        const size_t size = message.ByteSizeLong();
+        if (size > INT_MAX - kMarginBytes || !message.IsInitialized())
+            throw Error(LOCKSTEP_FAULTED,
+                        std::string(message.GetTypeName()) + " lacks a required field, or is too large");
 
-    std::string encoded(size, '\0');
-    Sink sink(encoded.data(), static_cast<int>(size));
-    Encoder encoder(&sink);
+        const size_t capacity = size + kMarginBytes;
+        if (capacity > sizeof small_) large_ = std::make_unique_for_overwrite<char[]>(capacity);
+        char *const to = large_ ? large_.get() : small_;
+        view_ = {to, size};
 
-    encoder.SetSerializationDeterministic(true);
-    message.SerializeWithCachedSizes(&encoder);
-    encoder.Trim();
-    return encoded;
-}
+        Sink sink(to, static_cast<int>(capacity));
+        Encoder encoder(&sink);
+        encoder.SetSerializationDeterministic(true);
+        message.SerializeWithCachedSizes(&encoder);
+    }
+
+    Encoded(const Encoded &) = delete;
+
+    operator std::string_view() const { return view_; }
+
+private:
+    /* protobuf writes the last 16 bytes of a buffer through a copy. */
+    static constexpr size_t kMarginBytes = 17;
+
+    std::string_view view_;
+    std::unique_ptr<char[]> large_;
+    char small_[512];
+};
 
 template <Message M>
 [[noreturn]] void throw_unreadable(const M &message, std::string_view field, std::string_view cause)
@@ -136,10 +191,10 @@ template <Message M>
 
 /* Let the parser decide a suspicion, and throw if it rejects the encoding. */
 template <Message M>
-void require_parsable(const M &message, const std::string &encoded, const Suspicion &suspicion)
+void require_parsable(const M &message, std::string_view encoded, const Suspicion &suspicion)
 {
     const std::unique_ptr<M> copy(static_cast<M *>(message.New()));
-    if (copy->ParseFromString(encoded)) return;
+    if (parse_into(*copy, encoded)) return;
 
     if (suspicion.cause == Suspicion::kInvalidText) throw_unreadable(message, suspicion.field, "has invalid UTF-8");
     if (suspicion.cause == Suspicion::kTooDeep)
@@ -160,20 +215,42 @@ inline constexpr bool kOwnsBytes = std::is_base_of_v<std::string, T>;
 template <class Text>
 concept OwningTemporary = kOwnsBytes<std::remove_const_t<Text>>;
 
-/* Serialize a reply or an event. */
-template <Message M>
-std::string serialize_for_client(const M &message)
+/* An encoding that can be read again; see serialize(). */
+class EncodedForStorage : public Encoded
 {
-    std::string encoded = encode(message);
+public:
+    template <Message M>
+    explicit EncodedForStorage(const M &message) : Encoded(message)
+    {
+        Suspicion suspicion = {Suspicion::kUnchecked};
 
-    if constexpr (Reflective<M>) {
-        if (count_ascii(encoded) == encoded.size()) return encoded;
+        if constexpr (Reflective<M>) {
+            const std::string_view mistyped = find_mistyped_field(message);
+            if (!mistyped.empty()) throw_unreadable(message, mistyped, "has a value of another type");
+            if (is_harmless(*this, 0)) return;
 
-        const Suspicion suspicion = inspect(message.GetDescriptor(), encoded);
-        if (suspicion.cause == Suspicion::kInvalidText) require_parsable(message, encoded, suspicion);
+            suspicion = inspect(message.GetDescriptor(), *this);
+        }
+
+        if (suspicion.cause != Suspicion::kNone) require_parsable(message, *this, suspicion);
     }
-    return encoded;
-}
+};
+
+/* The encoding of a reply or an event. */
+class EncodedForClient : public Encoded
+{
+public:
+    template <Message M>
+    explicit EncodedForClient(const M &message) : Encoded(message)
+    {
+        if constexpr (Reflective<M>) {
+            if (is_ascii(*this)) return;
+
+            const Suspicion suspicion = inspect(message.GetDescriptor(), *this);
+            if (suspicion.cause == Suspicion::kInvalidText) require_parsable(message, *this, suspicion);
+        }
+    }
+};
 
 struct EncodedDetail {
     std::string type, message;
@@ -183,7 +260,7 @@ struct EncodedDetail {
 template <Message M>
 EncodedDetail encode_detail(const M &message)
 {
-    return {std::string(message.GetTypeName()), encode(message)};
+    return {std::string(message.GetTypeName()), std::string(Encoded(message))};
 }
 
 inline std::string encode_rejection(std::string_view why, std::initializer_list<EncodedDetail> encoded)
@@ -200,6 +277,15 @@ inline std::string encode_rejection(std::string_view why, std::initializer_list<
 
 } // namespace detail
 
+/* Parse a message. Returns nullopt if the bytes are malformed. */
+template <Message M>
+std::optional<M> parse(std::string_view encoded)
+{
+    std::optional<M> message(std::in_place);
+    if (!detail::parse_into(*message, encoded)) message.reset();
+    return message;
+}
+
 /* An Error with details, which are messages such as google::rpc::ErrorInfo. struct lockstep_detail describes them.
  *     throw lockstep::rejection(LOCKSTEP_GRPC_NOT_FOUND, "no such order", info); */
 template <Message... Details>
@@ -207,7 +293,8 @@ Error rejection(int code, std::string_view why, const Details &...details)
 {
     Error error(code, std::string(why));
     error.with_details = detail::encode_rejection(
-        why, {detail::EncodedDetail{std::string(details.GetTypeName()), detail::serialize_for_client(details)}...});
+        why,
+        {detail::EncodedDetail{std::string(details.GetTypeName()), std::string(detail::EncodedForClient(details))}...});
     return error;
 }
 
@@ -220,18 +307,7 @@ Error rejection(int code, std::string_view why, const Details &...details)
 template <Message M>
 std::string serialize(const M &message)
 {
-    std::string encoded = detail::encode(message);
-    detail::Suspicion suspicion = {detail::Suspicion::kUnchecked};
-
-    if constexpr (detail::Reflective<M>) {
-        const std::string_view mistyped = detail::find_mistyped_field(message);
-        if (!mistyped.empty()) detail::throw_unreadable(message, mistyped, "has a value of another type");
-
-        suspicion = detail::inspect(message.GetDescriptor(), encoded);
-    }
-
-    if (suspicion.cause != detail::Suspicion::kNone) detail::require_parsable(message, encoded, suspicion);
-    return encoded;
+    return std::string(detail::EncodedForStorage(message));
 }
 
 /* Use this instead of Any::PackFrom(), which writes the entries of a map in a different order on each replica:
@@ -275,20 +351,44 @@ private:
 namespace detail
 {
 
-/* Convert bytes that the state machine itself has written. `what` and `key` name them in the error. */
-template <class T>
-T load(lockstep_bytes stored, const char *what, std::string_view key)
+/* Parse bytes that the state machine itself has written. `what` and `key` name them in the error. */
+template <Message M>
+void load_into(M &message, lockstep_bytes stored, const char *what, std::string_view key)
 {
-    if constexpr (Message<T>) {
-        std::optional<T> message = parse<T>(view(stored));
-        if (message && find_mistyped_field(*message).empty()) return std::move(*message);
+    if (parse_into(message, view(stored)) && find_mistyped_field(message).empty()) return;
 
-        std::string why = what;
-        for (const char letter : key) why += letter >= ' ' && letter <= '~' ? letter : '?';
-        throw Error(LOCKSTEP_FAULTED, why + " is not a valid " + std::string(T().GetTypeName()));
-    } else {
-        return T(view(stored));
-    }
+    std::string why = what;
+    for (const char letter : key) why += letter >= ' ' && letter <= '~' ? letter : '?';
+    throw Error(LOCKSTEP_FAULTED, why + " is not a valid " + std::string(message.GetTypeName()));
+}
+
+/* These convert such bytes to any value. A message is parsed in the caller's variable, because moving it is slow. */
+template <class T>
+T load(lockstep_bytes stored, const char *, std::string_view)
+{
+    return T(view(stored));
+}
+
+template <Message M>
+M load(lockstep_bytes stored, const char *what, std::string_view key)
+{
+    M message;
+    load_into(message, stored, what, key);
+    return message;
+}
+
+template <class T>
+std::optional<T> load_optional(lockstep_bytes stored, const char *, std::string_view)
+{
+    return T(view(stored));
+}
+
+template <Message M>
+std::optional<M> load_optional(lockstep_bytes stored, const char *what, std::string_view key)
+{
+    std::optional<M> message(std::in_place);
+    load_into(*message, stored, what, key);
+    return message;
 }
 
 } // namespace detail
@@ -462,7 +562,7 @@ public:
     {
         lockstep_bytes value;
         if (!detail::within_budget(state_, lockstep_get(state_, bytes(key), &value))) return std::nullopt;
-        return detail::load<T>(value, "the value of ", key);
+        return detail::load_optional<T>(value, "the value of ", key);
     }
 
     bool contains(std::string_view key) const
@@ -515,7 +615,7 @@ public:
     template <Message M>
     int reply(const M &message) const
     {
-        return reply(detail::serialize_for_client(message));
+        return reply(std::string_view(detail::EncodedForClient(message)));
     }
 
     /* Replace the reply by a reason, and return the code. In a method of a service, the code is a gRPC status. */
@@ -539,7 +639,7 @@ public:
     template <Message M>
     void emit(std::string_view name, const M &message) const
     {
-        emit(name, detail::serialize_for_client(message));
+        emit(name, std::string_view(detail::EncodedForClient(message)));
     }
 
     /* Set or replace a timer. on_timer() gets the name and the data at this log time or later. */
@@ -580,7 +680,7 @@ public:
     template <Message M>
     void send(const M &response) const
     {
-        send(detail::serialize_for_client(response));
+        send(std::string_view(detail::EncodedForClient(response)));
     }
 
     /* In a stream: ask for another step after an event whose name begins with the prefix. Returns 0. */
@@ -624,6 +724,19 @@ int call(int (*function)(State, Parameters...), lockstep_state *state, Arguments
     static_assert(sizeof...(Parameters) == sizeof...(Arguments),
                   "a handler needs the same number of parameters as its member of lockstep_managed or lockstep_method");
     return function(state, convert<std::remove_cvref_t<Parameters>>(state, arguments)...);
+}
+
+/* The usual method only reads its request, so that can be reused. convert() deals with a missing or malformed one. */
+template <Message M>
+int call(int (*function)(State, const M &), lockstep_state *state, lockstep_bytes argument)
+{
+    std::unique_ptr<M> request = Spare<M>::take(argument.count);
+    const bool has_request = state->call == nullptr || state->call->has_request;
+    if (!has_request || !parse_into(*request, view(argument))) return function(state, convert<M>(state, argument));
+
+    const int result = function(state, *request);
+    Spare<M>::give_back(std::move(request));
+    return result;
 }
 
 } // namespace detail
@@ -680,13 +793,13 @@ inline void reply(lockstep_call *call, const Value &response)
 template <Message M>
 void reply(lockstep_replies *replies, const M &response)
 {
-    reply(replies, detail::encode(response));
+    reply(replies, std::string_view(detail::Encoded(response)));
 }
 
 template <Message M>
 void reply(lockstep_call *call, const M &response)
 {
-    reply(call, detail::encode(response));
+    reply(call, std::string_view(detail::Encoded(response)));
 }
 
 /* Reject a command in apply(). lockstep does not roll back a plain state machine. */

@@ -61,9 +61,14 @@ static inline uint8_t *lockstep_key_encode_text(uint8_t *to, struct lockstep_byt
  * format is 'm' if the number is negative and otherwise 'n', and then its two's complement in big-endian order. */
 static inline uint8_t *lockstep_key_encode_number(uint8_t *to, bool is_negative, uint64_t bits)
 {
+    /* Compilers turn this into one instruction, but not a loop. */
+    const uint8_t digits[] = {(uint8_t)(bits >> 56), (uint8_t)(bits >> 48), (uint8_t)(bits >> 40),
+                              (uint8_t)(bits >> 32), (uint8_t)(bits >> 24), (uint8_t)(bits >> 16),
+                              (uint8_t)(bits >> 8),  (uint8_t)bits};
+
     *to++ = is_negative ? 'm' : 'n';
-    for (int shift = 56; shift >= 0; shift -= 8) *to++ = (uint8_t)(bits >> shift);
-    return to;
+    memcpy(to, digits, sizeof digits);
+    return to + sizeof digits;
 }
 
 /* Append parts that are encoded already. */

@@ -38,9 +38,10 @@ public:
     Key() = default;
 
     template <KeyPart... Parts>
-    explicit Key(const Parts &...parts)
+    explicit Key(const Parts &...parts) : encoded_((size_t{0} + ... + count_bytes(parts)), '\0')
     {
-        (append(parts), ...);
+        [[maybe_unused]] auto *to = reinterpret_cast<uint8_t *>(encoded_.data());
+        ((to = encode(to, parts)), ...);
     }
 
     operator std::string_view() const { return encoded_; }
@@ -117,38 +118,34 @@ private:
     }
 
     template <KeyPart Part>
-    void append(const Part &part)
+    static size_t count_bytes(const Part &part)
     {
         if constexpr (std::is_same_v<Part, Key>) {
-            encoded_ += part.encoded_;
-        } else if constexpr (std::is_enum_v<Part>) {
-            append_number(static_cast<std::underlying_type_t<Part>>(part));
-        } else if constexpr (std::integral<Part>) {
-            append_number(part);
+            return part.encoded_.size();
+        } else if constexpr (std::is_enum_v<Part> || std::integral<Part>) {
+            return LOCKSTEP_KEY_NUMBER_BYTES;
         } else {
-            append_text(part);
+            const std::string_view text = part;
+            size_t escapes = 0;
+            for (const char byte : text) escapes += byte == 0 || byte == 1 ? 1 : 0;
+            return text.size() + escapes + 2;
         }
     }
 
-    void append_text(std::string_view text)
+    /* Write count_bytes() bytes, and return their end. */
+    template <KeyPart Part>
+    static uint8_t *encode(uint8_t *to, const Part &part)
     {
-        size_t escapes = 0;
-        for (const char byte : text) escapes += byte == 0 || byte == 1 ? 1 : 0;
-        lockstep_key_encode_text(extend(text.size() + escapes + 2), bytes(text));
-    }
-
-    template <std::integral Number>
-    void append_number(Number number)
-    {
-        const auto bits = static_cast<uint64_t>(number);
-        const bool is_negative = std::is_signed_v<Number> && static_cast<int64_t>(bits) < 0;
-        lockstep_key_encode_number(extend(LOCKSTEP_KEY_NUMBER_BYTES), is_negative, bits);
-    }
-
-    uint8_t *extend(size_t count)
-    {
-        encoded_.resize(encoded_.size() + count);
-        return reinterpret_cast<uint8_t *>(encoded_.data() + encoded_.size() - count);
+        if constexpr (std::is_same_v<Part, Key>) {
+            return to + part.encoded_.copy(reinterpret_cast<char *>(to), part.encoded_.size());
+        } else if constexpr (std::is_enum_v<Part>) {
+            return encode(to, static_cast<std::underlying_type_t<Part>>(part));
+        } else if constexpr (std::integral<Part>) {
+            const auto bits = static_cast<uint64_t>(part);
+            return lockstep_key_encode_number(to, std::is_signed_v<Part> && static_cast<int64_t>(bits) < 0, bits);
+        } else {
+            return lockstep_key_encode_text(to, bytes(part));
+        }
     }
 
     std::string encoded_;
@@ -334,15 +331,16 @@ public:
     {
         lockstep_bytes row;
         if (!detail::within_budget(state, lockstep_table_get(state, this, bytes(id), &row))) return std::nullopt;
-        return detail::load<Row>(row, "the row ", id);
+        return detail::load_optional<Row>(row, "the row ", id);
     }
 
     /* Look up a row, and reject the call with NOT_FOUND if it does not exist. */
     Row require(State state, std::string_view id) const
     {
-        std::optional<Row> row = get(state, id);
-        if (!row) throw Error(LOCKSTEP_GRPC_NOT_FOUND, std::string("the table ") + name + " has no row with this id");
-        return std::move(*row);
+        lockstep_bytes row;
+        if (!detail::within_budget(state, lockstep_table_get(state, this, bytes(id), &row)))
+            throw Error(LOCKSTEP_GRPC_NOT_FOUND, std::string("the table ") + name + " has no row with this id");
+        return detail::load<Row>(row, "the row ", id);
     }
 
     bool contains(State state, std::string_view id) const
@@ -494,10 +492,10 @@ private:
         return opened;
     }
 
-    static std::string serialize_row(State state, const Row &row)
+    static detail::EncodedForStorage serialize_row(State state, const Row &row)
     {
         try {
-            return serialize(row);
+            return detail::EncodedForStorage(row);
         } catch (const Error &error) {
             /* The fault overrides this code. Another LOCKSTEP_FAULTED would be logged and counted a second time. */
             (void)lockstep_fault(state, lockstep_text(error.what()));
@@ -538,12 +536,16 @@ private:
 
     static void *decode_row(const lockstep_table_spec *, lockstep_bytes stored)
     {
-        auto row = std::make_unique<Row>();
-        const bool is_parsed = row->ParseFromArray(stored.at, static_cast<int>(stored.count));
+        std::unique_ptr<Row> row = detail::Spare<Row>::take(stored.count);
+        const bool is_parsed = detail::parse_into(*row, view(stored));
         return is_parsed && detail::find_mistyped_field(*row).empty() ? row.release() : nullptr;
     }
 
-    static void release_row(const lockstep_table_spec *, void *row) { delete static_cast<Row *>(row); }
+    static void release_row(const lockstep_table_spec *, void *row)
+    {
+        detail::Spare<Row>::give_back(std::unique_ptr<Row>(static_cast<Row *>(row)));
+    }
+
     static lockstep_bytes find_row_type(const lockstep_table_spec *) { return bytes(Row::descriptor()->full_name()); }
 };
 

@@ -196,6 +196,42 @@ static int CompareTextsWithParser(State state)
     return state.reply("equal");
 }
 
+// Small messages are encoded on the stack, and text is checked a word at a time.
+static int CompareSizesWithProtobuf(State state)
+{
+    const google::protobuf::LogSilencer silencer;
+
+    for (size_t size = 1; size <= 600; size++) {
+        Note note;
+        note.set_number(std::string(size, 'n'));
+        if (lockstep::serialize(note) != note.SerializeAsString()) return state.reply(std::to_string(size));
+
+        for (size_t place = 0; size <= 30 && place < size; place++) {
+            Note invalid = note;
+            (*invalid.mutable_number())[place] = '\xff';
+            if (!IsAcceptedIfReadable(invalid)) return state.reply(invalid.number());
+        }
+    }
+    return state.reply("equal");
+}
+
+// Replies with the size of the request, and with whether it has the memory of an earlier one.
+static int DescribeRequest(State state, const Note &request)
+{
+    const bool is_reused = request.number().empty() && request.number().capacity() >= 100;
+    if (request.rank() == 1) lockstep::handler<DescribeRequest>(state, lockstep::bytes(""));
+
+    return state.reply(std::to_string(request.ByteSizeLong()) + (is_reused ? " reused," : ","));
+}
+
+// The request has a text of this size, and an unknown field.
+static int FollowRequest(State state, size_t size)
+{
+    const std::string request = NoteOf(2, {"tag"}, std::string(size, 'n').c_str()).SerializeAsString() + "\x78\x01";
+    lockstep::handler<DescribeRequest>(state, lockstep::bytes(request));
+    return lockstep::handler<DescribeRequest>(state, lockstep::bytes(""));
+}
+
 // Entries of maps, groups and extensions are levels too, and proto2 allows any bytes in a string.
 static int CompareDepthsWithParser(State state)
 {
@@ -268,6 +304,10 @@ static int Apply(State state, std::string_view word)
     if (word == "temporaries") return UseTemporaries(state);
     if (word == "views") return UseViews(state);
     if (word == "texts") return CompareTextsWithParser(state);
+    if (word == "sizes") return CompareSizesWithProtobuf(state);
+    if (word == "small request") return FollowRequest(state, 100);
+    if (word == "large request") return FollowRequest(state, 20'000);
+    if (word == "nested request") return lockstep::handler<DescribeRequest>(state, lockstep::bytes("\x10\x01"));
     if (word == "depths") return CompareDepthsWithParser(state);
     if (word == "echo") return ReplyMistyped(state);
     if (word.starts_with("cut ")) return WriteCutText(state, word.substr(4));
