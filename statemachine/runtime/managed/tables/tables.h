@@ -76,7 +76,12 @@ struct table_engine {
     struct message_check *message_checks[LOCKSTEP_TABLES_MAX]; /* NULL until the table's first put needs one */
 
     struct entry_list before, after, probe;
-    const void *decoded; /* the row that lockstep_table_put() is passing to lockstep_put(); otherwise NULL */
+
+    /* What lockstep_table_put() knows about the pair that it is passing to lockstep_put(); otherwise zeros. */
+    struct passed_row {
+        const struct lockstep_table_spec *table;
+        const void *decoded;
+    } passed;
 
     /* During tables_browse(). */
     const struct lockstep_table_spec *browsed; /* otherwise NULL */

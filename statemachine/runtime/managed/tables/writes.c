@@ -182,6 +182,9 @@ static void table_admit_row(struct managed *managed, const struct lockstep_table
 {
     if (!table_admit_message(managed, table, pair.value)) return;
 
+    /* The author's own copy shows that the row is valid. */
+    if (decoded != NULL && table->indexes[0] == NULL && !own_writes_matter(managed, table)) return;
+
     char why[WHY_BYTES];
     struct decoded_row row;
     row_decode(managed, table, pair, decoded, &row);
@@ -224,9 +227,9 @@ bool table_put(struct lockstep_state *state, const struct lockstep_table_spec *t
     if (call->failure != 0) return false;
 
     /* The write goes through state->calls, so that the kit sees it. */
-    managed->tables.decoded = decoded;
+    managed->tables.passed = (struct passed_row){table, decoded};
     lockstep_put(state, key, row);
-    managed->tables.decoded = NULL;
+    managed->tables.passed = (struct passed_row){0};
     return call->failure == 0;
 }
 
@@ -264,13 +267,14 @@ static const struct lockstep_table_spec *table_of_key(const struct table_engine 
 void table_put_pair(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
 {
     struct managed *managed = managed_of_state(state);
-    const struct lockstep_table_spec *table = table_of_key(&managed->tables, key);
 
-    /* An exception may leave the index function, so the pointer is cleared first. */
-    const void *decoded = managed->tables.decoded;
-    managed->tables.decoded = NULL;
+    /* An exception may leave the index function, so the pointers are cleared first. */
+    const struct passed_row passed = managed->tables.passed;
+    managed->tables.passed = (struct passed_row){0};
+
+    const struct lockstep_table_spec *table = passed.table != NULL ? passed.table : table_of_key(&managed->tables, key);
     if (table != NULL && value.count <= LOCKSTEP_STATE_VALUE_BYTES_MAX && table_call_may_write(managed))
-        table_admit_row(managed, table, (struct lockstep_range){.key = key, .value = value}, decoded);
+        table_admit_row(managed, table, (struct lockstep_range){.key = key, .value = value}, passed.decoded);
 
     managed->tables.map_calls->put(state, key, value);
     if (table != NULL) feed_emit_change(managed, table, key, &value);
