@@ -9,6 +9,7 @@
  * For sql, put and get are those of kv, with the INSERT and the SELECT of sql_workload.h.
  * For shop, a put is a PlaceOrder of examples/shop, and `keys` is the number of items. It has no session.
  * For bank and tpcc, a put is a request of services/requests.h, and `first` is the seed. They have no session either.
+ * With `script=FILE`, shop makes the calls in that file instead, which may be those of any service.
  * With `transfers`, a put of kv is a command of ledger.c instead, and `keys` is the number of accounts.
  * With LOCKSTEP_CA, LOCKSTEP_CERTIFICATE and LOCKSTEP_KEY in the environment, all connections use mutual TLS.
  * The program prints a line when it begins, and its figures as JSON when it has ended. SIGTERM ends it early.
@@ -52,6 +53,8 @@ static const struct {
 };
 
 static const char *prefix = "small";
+/* What is left of the script. Each call is a path, a zero byte, a byte with the size of the request, and the request. */
+static const char *script;
 static uint64_t key_count = 10000, value_bytes = 64, width = 1, batch = 1, connections_per_port = 1, stride = 1;
 static uint64_t requests_max = UINT64_MAX, duration_ms = 3600000, rate, victim, victim_signal;
 static uint64_t first_key, watchers, event_count, consistency, transfers, deadline_ms, work_us;
@@ -221,6 +224,17 @@ static uint8_t *shop_request_put(uint8_t *to)
     return lockstep_wire_put_uint(to, 4, 1);
 }
 
+static uint8_t *script_request_put(uint8_t *to)
+{
+    const char *size = script + strlen(script) + 1;
+    const uint8_t bytes = (uint8_t)*size;
+    need(script[0] != 0 && bytes <= value_bytes, "the script has too few calls, or one that exceeds `bytes`");
+
+    script = size + 1 + bytes;
+    key_number++;
+    return mempcpy(to, size + 1, bytes);
+}
+
 /* The key of the next request, as the channel files generate it. It is valid until the next call. */
 static struct slice idempotency_key_next(void)
 {
@@ -247,6 +261,7 @@ static uint8_t *kv_request_put(uint8_t *to, struct connection *connection)
         return lockstep_wire_put_bytes(to, 1, digits, (size_t)snprintf(digits, sizeof digits, "%" PRIu64, work_us));
     }
 
+    if (script != NULL) return script_request_put(to);
     if (is_shop) return shop_request_put(to);
     if (is_sql) return sql_request_put(to, connection);
     if (transfers > 0) return ledger_request_put(to, connection);
@@ -335,7 +350,7 @@ static void flight_start(struct flight *flight, uint64_t due_ns)
     flight->adds_record = is_shop && !restocks;
     struct grpc_client_call *call = connection->stream;
     if (call == NULL) {
-        call = call_start(connection, mode_path, flight);
+        call = call_start(connection, script != NULL ? script : mode_path, flight);
     } else {
         *(connection->oldest == NULL ? &connection->oldest : &connection->newest->next) = flight;
         connection->newest = flight;
@@ -616,16 +631,32 @@ static void connections_open(char *port_list)
 
 /* --- the program --- */
 
+static void script_read(const char *path)
+{
+    static char bytes[1 << 20];
+    FILE *file = fopen(path, "rbe");
+
+    /* Zeros follow the script, even if its last request is truncated. */
+    need(file != NULL && fread(bytes, 1, sizeof bytes / 2, file) > 0 && feof(file),
+         "the script is missing or too large");
+    (void)fclose(file);
+    script = bytes;
+}
+
 static void setting_read(char *text)
 {
     const char *name = strsep(&text, "=");
     size_t i = 0, count = sizeof settings / sizeof *settings;
     while (i < count && strcmp(name, settings[i].name) != 0) i++;
-    need(text != NULL && (i < count || strcmp(name, "prefix") == 0), "a setting is unknown");
-    if (i < count)
+    need(text != NULL, "a setting has no value");
+    if (i < count) {
         *settings[i].value = strtoull(text, NULL, 10);
-    else
+    } else if (strcmp(name, "script") == 0) {
+        script_read(text);
+    } else {
+        need(strcmp(name, "prefix") == 0, "a setting is unknown");
         prefix = text;
+    }
 }
 
 static void certificates_read(void)

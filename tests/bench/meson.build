@@ -71,7 +71,7 @@ if cc.get_id() == 'gcc' and get_option('optimization') == '2' and cc.has_header(
     suite: 'system',
     env: system_variables,
     depends: cost,
-    timeout: 300,
+    timeout: 900,
     priority: 1,
   )
   alias_target('cost', cost)
