@@ -158,7 +158,7 @@ public:
                         std::string(message.GetTypeName()) + " lacks a required field, or is too large");
 
         const size_t capacity = size + kMarginBytes;
-        if (capacity > sizeof small_) large_ = std::make_unique_for_overwrite<char[]>(capacity);
+        if (capacity > sizeof small_) large_.reset(new char[capacity]);
         char *const to = large_ ? large_.get() : small_;
         view_ = {to, size};
 
