@@ -98,7 +98,8 @@ public:
     static std::unique_ptr<M> take(size_t encoded_bytes)
     {
         parsed_bytes_ += encoded_bytes;
-        return message_ ? std::move(message_) : std::make_unique<M>();
+        if (!message_) return std::make_unique<M>();
+        return std::move(message_);
     }
 
     static void give_back(std::unique_ptr<M> message)

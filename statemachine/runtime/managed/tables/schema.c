@@ -43,8 +43,7 @@ const struct lockstep_table_spec *schema_find_table(const struct lockstep_schema
         if (schema->tables[i] == table) return table;
 
     /* A constant in a header has another address in each source file. */
-    const size_t count = schema_table_count(schema);
-    for (size_t i = 0; i < count; i++)
+    for (size_t i = 0; i < LOCKSTEP_TABLES_MAX && schema->tables[i] != NULL; i++)
         if (strcmp(schema->tables[i]->name, table->name) == 0) return schema->tables[i];
     return NULL;
 }
