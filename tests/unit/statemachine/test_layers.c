@@ -19,6 +19,13 @@ enum { KEYS = 400, CHANGES_MAX = 1024, MEMTABLE_BYTES = 6000, PREFETCHED_KEYS = 
 
 static const unsigned spaces[] = {0, 0, 0, 1, LSM_SPACES - 1};
 
+/* A scan that continues between other reads and changes, and across calls and flushes. */
+struct open_scan {
+    unsigned space;
+    bool reverse;
+    struct lsm_bound prefix, from, to, last;
+};
+
 static struct world {
     struct random random;
     struct sim_disk *disk;
@@ -44,6 +51,8 @@ static struct world {
     bool skips_scans; /* so that keys collect in the hash tables */
 
     unsigned read_space, read_number; /* of the last get */
+    struct open_scan scans[3];
+    unsigned current_scan;
 } w;
 
 static uint64_t record_reads;
@@ -88,6 +97,16 @@ static struct lockstep_bytes key_of(unsigned number)
     key[0] = (uint8_t)(number / 128);
     key[1] = (uint8_t)(0xc0 + number % 128 / 2);
     return (struct lockstep_bytes){key, number % 194 == 1 ? LOCKSTEP_STATE_KEY_BYTES_MAX : 2 + number % 2};
+}
+
+static unsigned number_of(const struct pair *pair)
+{
+    return 128u * pair->bytes[0] + 2u * (pair->bytes[1] - 0xc0u) + (pair->key_bytes > 2);
+}
+
+static unsigned random_space(void)
+{
+    return spaces[below(sizeof spaces / sizeof *spaces)];
 }
 
 /* --- changes --- */
@@ -208,13 +227,73 @@ static void random_reads(unsigned space)
     OK(compare_get(space, random_bound()));
 }
 
+static struct lockstep_bytes bytes_of(const struct lsm_bound *bound)
+{
+    return (struct lockstep_bytes){bound->at, bound->bytes};
+}
+
+static void keep_bytes(struct lsm_bound *bound, struct lockstep_bytes bytes)
+{
+    lsm_bound_set(bound, (struct lsm_key){bytes.at, (uint32_t)bytes.count, 0});
+}
+
+static void random_scan_range(struct open_scan *scan)
+{
+    keep_bytes(&scan->prefix, (struct lockstep_bytes){key_of(below(KEYS)).at, below(3) > 0});
+    keep_bytes(&scan->from, below(2) ? random_bound() : bytes_of(&scan->prefix));
+    keep_bytes(&scan->to, below(2) ? random_bound() : (struct lockstep_bytes){0});
+    if (below(4) == 0) scan->reverse = !scan->reverse;
+    if (below(4) == 0) scan->space = random_space();
+}
+
+/* Take a step, and then do what loops do: advance or ask again, and write behind, at or ahead of the position. */
+static void random_scan_step(struct open_scan *scan, bool is_queue)
+{
+    const struct lockstep_range range = {.prefix = bytes_of(&scan->prefix),
+                                         .from = bytes_of(&scan->from),
+                                         .to = bytes_of(&scan->to),
+                                         .key = bytes_of(&scan->last),
+                                         .reverse = scan->reverse};
+    const struct pair *pair;
+    OK(layers_next(w.layers, scan->space, &range, &pair));
+    expect_pair(pair, tree_next(w.model[scan->space], &range));
+
+    if (pair == NULL) {
+        if (below(2)) change(scan->space, below(KEYS), true);
+        if (below(2)) scan->last.bytes = 0;
+        if (below(3) == 0) random_scan_range(scan);
+        return;
+    }
+
+    const unsigned number = number_of(pair);
+    if (!is_queue && below(8) > 0) keep_bytes(&scan->last, pair_key(pair));
+    if (below(12) == 0) OK(compare_range(random_space(), (struct lockstep_range){.from = key_of(below(KEYS))}, 0));
+    if (below(4) < (is_queue ? 3 : 1)) change(scan->space, number, !is_queue && below(2));
+    if (below(4) == 0) change(scan->space, (number + KEYS - 4 + below(9)) % KEYS, below(3) > 0);
+    if (below(8) == 0) change(random_space(), below(KEYS), below(2));
+}
+
+static void random_open_scans(void)
+{
+    const bool is_queue = below(3) == 0;
+    for (unsigned left = below(16); !w.skips_scans && left > 0; left--) {
+        if (below(8) == 0) w.current_scan = below(sizeof w.scans / sizeof *w.scans);
+
+        struct open_scan *scan = &w.scans[w.current_scan];
+        if (below(30) == 0) random_scan_range(scan);
+        random_scan_step(scan, is_queue);
+    }
+}
+
 /* A change resumes the search of a get, which a rollback, a flush or a compaction in between must prevent. */
 static void random_call(void)
 {
     if (below(10) == 0) w.skips_scans = !w.skips_scans;
+    if (below(2)) OK(compare_get(w.read_space, key_of(w.read_number)));
     change(w.read_space, w.read_number, below(2));
+    random_open_scans();
 
-    const unsigned space = spaces[below(sizeof spaces / sizeof *spaces)];
+    const unsigned space = random_space();
 
     for (unsigned left = 1 + below(4); left > 0; left--) {
         const unsigned first = below(KEYS);
@@ -226,6 +305,7 @@ static void random_call(void)
         w.read_number = below(2) ? first : below(KEYS);
     }
 
+    random_open_scans();
     w.read_space = space;
     OK(compare_get(space, key_of(w.read_number)));
     if (below(2)) prefetch_from(space, w.read_number);
