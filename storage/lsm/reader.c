@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* reader.c - reads an SSTable. See sstable.h and format.h.
  *
- * A reader keeps its last path through the B+tree. The blocks on it are private copies, which are checked once. The
- * kernel may evict a mapped page and read it again, so bytes in the mapping are checked each time they are returned.
+ * A reader keeps its last path through the B+tree, and a mapped table also caches inner blocks. Those are private
+ * copies, which are checked once. The kernel may evict a mapped page and read it again, so bytes in the mapping are
+ * checked each time they are returned.
  * No size or offset from the file is trusted, even under a valid checksum. */
 #include <stdlib.h>
 #include <sys/param.h>
@@ -16,14 +17,18 @@ enum {
     PAGE_BYTES = 4096,
     SCAN_READS_MIN = 16, /* so many adjacent leaves or large pairs in a row are taken for a scan */
     CELL_PREFETCH_BYTES = 3 * CACHE_LINE_BYTES,
+
+    CACHE_SLOT_BITS = 10, /* a table's cache takes up to 2 MiB */
+    CACHED_BLOCK_BYTES_MAX = 2 * SSTABLE_BLOCK_BYTES - 256,
 };
 
 struct reader_block {
     struct sstable_child place;
-    unsigned count; /* 0 = no block is loaded */
-    const struct lsm_record *records[SSTABLE_BLOCK_CELLS_MAX];
-    uint8_t bytes[SSTABLE_BLOCK_BYTES_MAX];
+    unsigned count;                          /* 0 = no block is loaded */
+    uint16_t cells[SSTABLE_BLOCK_CELLS_MAX]; /* their offsets in `bytes` */
+    _Alignas(struct pair) uint8_t bytes[];
 };
+static_assert(SSTABLE_BLOCK_BYTES_MAX <= UINT16_MAX, "an offset in a block has 16 bits");
 
 struct reader_index {
     struct lsm_key first_key;
@@ -64,7 +69,8 @@ struct sstable {
 
     struct reader_probe probe; /* from sstable_find_begin() */
 
-    struct reader_block *path; /* the leaf first, the root last */
+    struct reader_block *path[SSTABLE_HEIGHT_MAX]; /* the leaf first, the root last */
+    struct reader_block **cache;                   /* by a hash of the offset. NULL until the first search */
     struct reader_scan leaf_scan, pair_scan;
 };
 
@@ -350,14 +356,41 @@ static void reader_read_ahead(struct sstable *table, struct reader_scan *scan, u
     scan->ahead_group = group;
 }
 
-static int reader_load_block(struct sstable *table, unsigned height, const struct sstable_child *place)
+static const struct lsm_record *reader_record(const struct reader_block *block, size_t slot)
 {
-    struct reader_block *block = &table->path[height];
-    const bool is_leaf = height == 0;
+    return sstable_cell_record(block->bytes + block->cells[slot]);
+}
+
+static struct reader_block *reader_allocate_block(size_t capacity_bytes)
+{
+    struct reader_block *block = malloc(sizeof *block + capacity_bytes);
+    if (block != NULL) *block = (struct reader_block){0};
+    return block;
+}
+
+/* The memory for an inner block, which may hold it already. Scans that take turns between many ranges would otherwise
+ * copy and check a whole path each time. */
+static struct reader_block *reader_inner_block(struct sstable *table, unsigned height,
+                                               const struct sstable_child *place)
+{
+    if (table->mapping == NULL || place->bytes > CACHED_BLOCK_BYTES_MAX) return table->path[height];
+
+    if (table->cache == NULL) table->cache = calloc(1 << CACHE_SLOT_BITS, sizeof(struct reader_block *));
+    if (table->cache == NULL) return table->path[height];
+
+    const uint64_t golden_ratio = 0x9e3779b97f4a7c15;
+    struct reader_block **slot = &table->cache[place->offset * golden_ratio >> (64 - CACHE_SLOT_BITS)];
+    if (*slot == NULL) *slot = reader_allocate_block(CACHED_BLOCK_BYTES_MAX);
+    return *slot != NULL ? *slot : table->path[height];
+}
+
+static int reader_load_block(struct sstable *table, struct reader_block *block, const struct sstable_child *place,
+                             bool is_leaf)
+{
     if (block->count > 0 && block->place.offset == place->offset) return 0;
 
     block->count = 0;
-    if (place->bytes <= SSTABLE_CRC_BYTES || place->bytes > sizeof block->bytes) return LOCKSTEP_ECORRUPT;
+    if (place->bytes <= SSTABLE_CRC_BYTES || place->bytes > SSTABLE_BLOCK_BYTES_MAX) return LOCKSTEP_ECORRUPT;
     int rc = reader_copy(table, is_leaf ? &table->leaves : &table->others, place->offset, place->bytes, block->bytes);
     if (rc != 0) return rc;
     if (is_leaf && table->mapping != NULL) reader_read_ahead(table, &table->leaf_scan, place->offset, place->bytes);
@@ -369,7 +402,7 @@ static int reader_load_block(struct sstable *table, unsigned height, const struc
 
         const struct lsm_record *record = sstable_cell_record(block->bytes + at);
         if (!is_leaf && lsm_record_pair(record)->value_bytes != sizeof *place) return LOCKSTEP_ECORRUPT;
-        block->records[count++] = record;
+        block->cells[count++] = (uint16_t)at;
         at += bytes;
     }
 
@@ -381,7 +414,7 @@ static int reader_load_block(struct sstable *table, unsigned height, const struc
 static struct sstable_child reader_child(const struct reader_block *block, unsigned slot)
 {
     struct sstable_child child;
-    reader_unpack(block->records[slot], &child, sizeof child);
+    reader_unpack(reader_record(block, slot), &child, sizeof child);
     return child;
 }
 
@@ -399,7 +432,7 @@ static unsigned reader_search_block(const struct reader_block *block, struct rea
     while (low < high) {
         const unsigned middle = (low + high) / 2;
         const bool is_before = goal.bound != NULL
-                                   ? lsm_key_compare(lsm_record_key(block->records[middle]), *goal.bound) < 0
+                                   ? lsm_key_compare(lsm_record_key(reader_record(block, middle)), *goal.bound) < 0
                                    : reader_child(block, middle).before.count <= goal.index;
         if (is_before)
             low = middle + 1;
@@ -412,19 +445,21 @@ static unsigned reader_search_block(const struct reader_block *block, struct rea
 static int reader_descend(struct sstable *table, struct reader_goal goal)
 {
     struct sstable_child place = table->footer.root;
-    for (unsigned height = table->footer.height - 1;; height--) {
-        int rc = reader_load_block(table, height, &place);
-        if (rc != 0 || height == 0) return rc;
+    for (unsigned height = table->footer.height - 1; height > 0; height--) {
+        struct reader_block *block = reader_inner_block(table, height, &place);
+        int rc = reader_load_block(table, block, &place, false);
+        if (rc != 0) return rc;
 
-        const unsigned before = reader_search_block(&table->path[height], goal);
-        place = reader_child(&table->path[height], MAX(before, 1) - 1);
+        const unsigned before = reader_search_block(block, goal);
+        place = reader_child(block, MAX(before, 1) - 1);
     }
+    return reader_load_block(table, table->path[0], &place, true);
 }
 
 int sstable_seek(struct sstable *table, struct lsm_key bound, struct sstable_rank *ret)
 {
     const struct reader_goal goal = {.bound = &bound};
-    const struct reader_block *leaf = &table->path[0];
+    const struct reader_block *leaf = table->path[0];
     *ret = (struct sstable_rank){0};
     if (table->footer.height == 0) return 0;
 
@@ -438,7 +473,7 @@ int sstable_seek(struct sstable *table, struct lsm_key bound, struct sstable_ran
 
     *ret = leaf->place.before;
     ret->count += before;
-    for (unsigned i = 0; i < before; i++) ret->weight += leaf->records[i]->weight;
+    for (unsigned i = 0; i < before; i++) ret->weight += reader_record(leaf, i)->weight;
     return 0;
 }
 
@@ -449,7 +484,7 @@ static bool reader_leaf_has(const struct reader_block *leaf, uint64_t index)
 
 int sstable_at(struct sstable *table, uint64_t index, struct sstable_entry *ret)
 {
-    const struct reader_block *leaf = &table->path[0];
+    const struct reader_block *leaf = table->path[0];
     *ret = (struct sstable_entry){0};
     if (index >= table->footer.info.records.count) return 0;
 
@@ -459,7 +494,7 @@ int sstable_at(struct sstable *table, uint64_t index, struct sstable_entry *ret)
         if (!reader_leaf_has(leaf, index)) return LOCKSTEP_ECORRUPT;
     }
 
-    ret->record = leaf->records[index - leaf->place.before.count];
+    ret->record = reader_record(leaf, index - leaf->place.before.count);
     const uint8_t *cell = (const uint8_t *)ret->record - SSTABLE_CRC_BYTES;
     ret->offset = leaf->place.offset + (uint64_t)(cell - leaf->bytes);
     return 0;
@@ -576,8 +611,11 @@ static int reader_load_footer(struct sstable *table, const struct sstable_info *
     const bool is_empty = info->records.count == 0;
     if (footer->height > SSTABLE_HEIGHT_MAX || (footer->height == 0) != is_empty) return LOCKSTEP_ECORRUPT;
 
-    table->path = calloc(MAX(footer->height, 1), sizeof *table->path);
-    return table->path != NULL ? 0 : LOCKSTEP_ENOMEM;
+    for (unsigned height = 0; height < footer->height; height++) {
+        table->path[height] = reader_allocate_block(SSTABLE_BLOCK_BYTES_MAX);
+        if (table->path[height] == NULL) return LOCKSTEP_ENOMEM;
+    }
+    return 0;
 }
 
 static int reader_load_list(struct sstable *table)
@@ -665,7 +703,9 @@ void sstable_close(struct sstable *table)
     buffer_close(&table->others.bytes);
     free(table->indexes);
     free(table->list);
-    free(table->path);
+    for (size_t i = 0; i < SSTABLE_HEIGHT_MAX; i++) free(table->path[i]);
+    for (size_t i = 0; table->cache != NULL && i < 1 << CACHE_SLOT_BITS; i++) free(table->cache[i]);
+    free(table->cache);
     free(table);
 }
 
