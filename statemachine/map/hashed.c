@@ -471,6 +471,16 @@ uint32_t hashed_run_seek(struct hashed *hashed, unsigned number, struct lockstep
     return low;
 }
 
+bool hashed_has_prefix(struct hashed *hashed, struct lockstep_bytes prefix)
+{
+    for (unsigned run = 0; run < hashed->run_count; run++) {
+        const struct hashed_entry *entry = hashed_run_at(hashed, run, hashed_run_seek(hashed, run, prefix));
+        if (entry == NULL || entry->pair->key_bytes < prefix.count) continue;
+        if (memcmp(entry->pair->bytes, prefix.at, prefix.count) == 0) return true;
+    }
+    return false;
+}
+
 int64_t hashed_run_weight(const struct hashed *hashed, unsigned run, uint32_t count)
 {
     const struct hashed_position *positions = hashed->positions + hashed->runs[run].first;

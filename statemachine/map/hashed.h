@@ -101,6 +101,9 @@ void hashed_sort(struct hashed *hashed);
 /* The number of a run's entries that come before the key. Logarithmic time; constant near the previous result. */
 uint32_t hashed_run_seek(struct hashed *hashed, unsigned run, struct lockstep_bytes key);
 
+/* Whether the key of any entry begins with this prefix. */
+bool hashed_has_prefix(struct hashed *hashed, struct lockstep_bytes prefix);
+
 /* The sum of the weights of a run's first `count` entries. Logarithmic time. */
 int64_t hashed_run_weight(const struct hashed *hashed, unsigned run, uint32_t count);
 

@@ -4,6 +4,8 @@
  * Scans come in phases, so that keys move between the hash tables and the trees of a memtable. */
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/wait.h>
+#include <unistd.h>
 
 #include "base/formats.h"
 #include "base/random.h"
@@ -237,6 +239,15 @@ static void keep_bytes(struct lsm_bound *bound, struct lockstep_bytes bytes)
     lsm_bound_set(bound, (struct lsm_key){bytes.at, (uint32_t)bytes.count, 0});
 }
 
+static struct lockstep_range range_of(const struct open_scan *scan)
+{
+    return (struct lockstep_range){.prefix = bytes_of(&scan->prefix),
+                                   .from = bytes_of(&scan->from),
+                                   .to = bytes_of(&scan->to),
+                                   .key = bytes_of(&scan->last),
+                                   .reverse = scan->reverse};
+}
+
 static void random_scan_range(struct open_scan *scan)
 {
     keep_bytes(&scan->prefix, (struct lockstep_bytes){key_of(below(KEYS)).at, below(3) > 0});
@@ -249,11 +260,7 @@ static void random_scan_range(struct open_scan *scan)
 /* Take a step, and then do what loops do: advance or ask again, and write behind, at or ahead of the position. */
 static void random_scan_step(struct open_scan *scan, bool is_queue)
 {
-    const struct lockstep_range range = {.prefix = bytes_of(&scan->prefix),
-                                         .from = bytes_of(&scan->from),
-                                         .to = bytes_of(&scan->to),
-                                         .key = bytes_of(&scan->last),
-                                         .reverse = scan->reverse};
+    const struct lockstep_range range = range_of(scan);
     const struct pair *pair;
     OK(layers_next(w.layers, scan->space, &range, &pair));
     expect_pair(pair, tree_next(w.model[scan->space], &range));
@@ -283,6 +290,27 @@ static void random_open_scans(void)
         if (below(30) == 0) random_scan_range(scan);
         random_scan_step(scan, is_queue);
     }
+}
+
+/* A reader inherits the cursors, and finishes the current scan. It cannot use the assertions of check. */
+static void finish_scan_in_a_forked_reader(void)
+{
+    const struct open_scan *scan = &w.scans[w.current_scan];
+    const pid_t pid = fork();
+    ck_assert_int_ge(pid, 0);
+
+    for (struct lockstep_range range = range_of(scan); pid == 0;) {
+        const struct pair *expected = tree_next(w.model[scan->space], &range);
+        const struct pair *pair;
+        if (layers_next(w.layers, scan->space, &range, &pair) != 0) _exit(1);
+        if (pair == NULL || expected == NULL) _exit(pair != expected);
+        if (pair_bytes(pair) != pair_bytes(expected) || memcmp(pair, expected, pair_bytes(pair)) != 0) _exit(1);
+        range.key = pair_key(pair);
+    }
+
+    int status;
+    ck_assert_int_eq(waitpid(pid, &status, 0), pid);
+    ck_assert_int_eq(status, 0);
 }
 
 /* A change resumes the search of a get, which a rollback, a flush or a compaction in between must prevent. */
@@ -506,6 +534,7 @@ static void random_history(unsigned calls)
             w.compactions++;
         }
 
+        if (below(150) == 0) finish_scan_in_a_forked_reader();
         if (below(150) == 0) transfer();
         if (below(150) == 0) {
             flush_all();
@@ -565,6 +594,46 @@ TEST_LOOP(a_long_run_of_tombstones_is_skipped_and_then_remembered, 0, 2)
     record_reads = 0;
     OK(compare_range(0, range, 1));
     ck_assert_uint_le(record_reads, 2);
+}
+
+/* Put or delete the keys from `first` to before `end`, and flush them. */
+static void flush_keys(unsigned first, unsigned end, unsigned stride, bool is_put)
+{
+    for (unsigned number = first; number < end; number += stride) {
+        change(0, number, is_put);
+        end_call();
+    }
+    flush_all();
+}
+
+TEST(the_deleted_keys_of_hundreds_of_queues_are_all_remembered)
+{
+    enum { QUEUES = 300, QUEUE_KEYS = 16, DELETED_KEYS = 12 };
+    flush_keys(0, QUEUES * QUEUE_KEYS, 1, true);
+    for (unsigned queue = 0; queue < QUEUES; queue++) {
+        for (unsigned i = 0; i < DELETED_KEYS; i++) change(0, queue * QUEUE_KEYS + i, false);
+        end_call();
+    }
+    flush_all();
+
+    for (unsigned round = 0; round < 2; round++) {
+        record_reads = 0;
+        for (unsigned queue = QUEUES; queue-- > 0;)
+            OK(compare_range(0, (struct lockstep_range){.from = key_of(queue * QUEUE_KEYS)}, 1));
+    }
+
+    /* One record of each table for each queue. The round's first scan also tries the cursor of the previous round. */
+    ck_assert_uint_le(record_reads, (QUEUES + 2) * w.table_count);
+}
+
+TEST_LOOP(a_scan_reads_each_record_once_however_many_tables_there_are, 0, 2)
+{
+    enum { TABLES = 5 };
+    for (unsigned table = 0; table < TABLES; table++) flush_keys(table, KEYS, TABLES, true);
+
+    record_reads = 0;
+    OK(compare_range(0, (struct lockstep_range){.reverse = _i}, KEYS + 1));
+    ck_assert_uint_le(record_reads, KEYS + TABLES);
 }
 
 TEST_LOOP(a_stray_write_into_the_memtable_is_not_flushed_unnoticed, 0, 8)

@@ -2,6 +2,7 @@
 /* test_memtable.c - what the memtables of a flushed map cost, and how they fail. test_layers.c compares their answers
  * with a model. */
 #include <errno.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 
@@ -343,6 +344,55 @@ TEST(a_keyspace_is_ordered_while_it_is_scanned_and_hashed_again_afterwards)
     change_keys(PUT, 200, HASHED_RUN_KEYS_MAX, 0);
     change_keys(PUT, 200, HASHED_RUN_KEYS_MAX, 0);
     ck_assert_uint_eq(keys_in_trees(), 0);
+}
+
+static void put_rows(const char *table, unsigned count)
+{
+    for (unsigned i = 0; i < count; i++) {
+        char key[32];
+        snprintf(key, sizeof key, "%s/%u", table, i);
+        ck_assert_int_eq(try_change(PUT, lockstep_text(key), 0), 0);
+    }
+}
+
+TEST(a_scan_of_one_table_leaves_a_table_with_a_similar_name_hashed)
+{
+    put_rows("orders_new", 10);
+    ck_assert_uint_eq(count_keys((struct lockstep_range){.prefix = lockstep_text("orders/1")}), 0);
+
+    for (unsigned memtable = 0; memtable < 2; memtable++) {
+        put_rows("orders", 30);
+        put_rows("orders_new", 100);
+        ck_assert_uint_eq(keys_in_trees(), 30);
+        seal();
+        drop_sealed();
+    }
+}
+
+TEST(a_long_scan_moves_its_hashed_keys_into_the_trees)
+{
+    put_rows("orders", 100);
+
+    struct lockstep_range range = {.prefix = lockstep_text("orders/")};
+    for (unsigned i = 0; i < 50; i++) {
+        const struct pair *pair;
+        ck_assert_int_eq(layers_next(layers, 0, &range, &pair), 0);
+        range.key = pair_key(pair);
+    }
+    ck_assert_uint_eq(keys_in_trees(), 100);
+}
+
+TEST(gaps_beyond_their_memory_limit_replace_others)
+{
+    static uint8_t low[LOCKSTEP_STATE_KEY_BYTES_MAX];
+    const struct gap gap = {{low, sizeof low - 1, 0}, {low, sizeof low, 0}};
+
+    for (uint32_t number = 0; number < GAPS_BYTES_MAX / sizeof low; number++) {
+        memcpy(low, &number, sizeof number);
+        gaps_add(&layers->gaps, gap);
+    }
+    ck_assert_uint_le(gaps_bytes(&layers->gaps), GAPS_BYTES_MAX);
+    ck_assert_uint_gt(gaps_bytes(&layers->gaps), GAPS_BYTES_MAX / 2);
 }
 
 TEST(a_hash_table_begins_with_the_size_of_its_predecessor)

@@ -1,0 +1,46 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* scanned.h - which keys of a memtable were scanned recently, and therefore go to its trees.
+ *
+ * A "family" is the keys of a keyspace that have the same prefix, such as the rows of a table, the entries of an index,
+ * or the timers by their time. A scan affects only its family, so the other keys stay in the hash table.
+ * Thread: the state machine thread. */
+#ifndef LOCKSTEP_STATEMACHINE_MAP_SCANNED_H
+#define LOCKSTEP_STATEMACHINE_MAP_SCANNED_H
+
+#include "storage/lsm/record.h"
+
+constexpr size_t SCANNED_FAMILIES_MAX = 32;
+constexpr size_t SCANNED_PREFIX_BYTES_MAX = 112;
+
+struct scanned_family {
+    uint32_t changes_left; /* so many more go to the trees, unless another scan comes */
+    uint8_t space;
+    uint8_t prefix_bytes; /* at least 1 */
+    bool is_hashed;       /* the hash table has keys of this family, from before its first scan */
+    bool is_inherited;    /* from the previous memtable, and not scanned since */
+    uint8_t prefix[SCANNED_PREFIX_BYTES_MAX];
+};
+
+/* Empty when zeroed. */
+struct scanned {
+    uint32_t changes_left[LSM_SPACES]; /* as for a family, but for a whole keyspace */
+    size_t family_count;
+    struct scanned_family families[SCANNED_FAMILIES_MAX];
+};
+
+/* The prefix of a family that contains the whole range. It is empty if only the keyspace does. */
+struct lockstep_bytes scanned_prefix_of(const struct lockstep_range *range);
+
+/* Returns NULL if there is no such family. */
+struct scanned_family *scanned_find(struct scanned *scanned, unsigned space, struct lockstep_bytes prefix);
+
+/* Add a family, whose `changes_left` and `is_hashed` the caller sets. NULL = the prefix is empty, or the list is full. */
+struct scanned_family *scanned_add(struct scanned *scanned, unsigned space, struct lockstep_bytes prefix);
+
+/* Count a change of a key that has no entry in the hash table. Returns whether its record belongs in a tree. */
+bool scanned_takes_change(struct scanned *scanned, struct lsm_key key);
+
+/* Begin the list of an empty memtable with what was scanned in its predecessor. */
+void scanned_inherit(struct scanned *scanned, const struct scanned *previous);
+
+#endif
