@@ -18,6 +18,7 @@ fuzz_targets = {
   'backup': [dep_storage],
   'archive': [dep_storage, dep_sim],
   'lsm': [dep_storage, dep_sim],
+  'map': [dep_map_store, dep_sim],
   'kv_text': [dep_kv_inside, dep_direct],
   'managed': [dep_statemachine, dep_direct, dep_heap],
   'managed_restore': [dep_kv_inside, dep_direct, dep_heap],
@@ -40,6 +41,7 @@ fuzz_link_args = {
 # These targets allocate so much for each input that filling the memory with a pattern would dominate their run time.
 # An input of tail or observer costs many system calls, so these two run all their mutations only with LOCKSTEP_FULL.
 fuzz_env = {
+  'map': {'MALLOC_PERTURB_': '0'},
   'managed': {'MALLOC_PERTURB_': '0'},
   'managed_restore': {'MALLOC_PERTURB_': '0'},
   'tail': {'MALLOC_PERTURB_': '0', 'LOCKSTEP_SHORT': '1'},
@@ -51,6 +53,7 @@ fuzz_thinning = {
   'tail': '4',
   'http_calls': '10',
   'lsm': '10',
+  'map': '20',
   'managed': '40',
 }
 

@@ -53,6 +53,11 @@ dep_certificates = declare_dependency(
   dependencies: dep_proto,
   link_with: static_library('certificates', 'certificates.c', dependencies: dep_proto, include_directories: inc),
 )
+dep_map_store = declare_dependency(
+  dependencies: dep_statemachine,
+  link_with: static_library('map_store', 'map_store.c', dependencies: dep_statemachine, include_directories: inc),
+)
+
 # Calls a state machine directly, without a runner. kv is linked in instead of loaded as a plugin.
 dep_kv_inside = declare_dependency(
   include_directories: inc,
