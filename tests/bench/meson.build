@@ -23,6 +23,12 @@ benchmarks += executable(
   build_by_default: false,
 )
 benchmarks += executable('bench_transfers', 'transfers.c', dependencies: dep_client, build_by_default: false)
+benchmarks += executable(
+  'bench_map_calls',
+  'map_calls.c',
+  dependencies: [dep_map_store, dep_direct, dep_one_thread],
+  build_by_default: false,
+)
 benchmarks += shared_module('count_machine', 'count_machine.c', name_prefix: '', build_by_default: false)
 benchmarks += shared_module(
   'poisoned_kv',

@@ -80,6 +80,10 @@ class Benchmarks(BenchmarkCase):
         out = self.bench("library", "--calls 2000 --accounts 100 --rounds 1 --no-release", "--dir", self.directory)
         self.check_rows(out, r"1,280 in flight \| this build", r"one at a time \| this build")
 
+    def test_map_times_queues_and_timers(self):
+        out = self.bench("map", "20000")
+        self.check_rows(out, "200 queues, after long scans", "a state of 1000 queues", "a timer fires, on disk")
+
     def test_failover_times_a_killed_and_a_frozen_leader(self):
         out = self.bench("failover", "--kills 1 --freezes 1", "--dir", self.directory)
         self.check_rows(out, "killed leader", "frozen leader")
