@@ -33,6 +33,16 @@ static bool scanned_family_has(const struct scanned_family *family, struct lsm_k
            memcmp(family->prefix, key.at, family->prefix_bytes) == 0;
 }
 
+struct scanned_places scanned_places_of(const struct scanned *scanned, struct lsm_key key)
+{
+    for (size_t i = 0; i < scanned->family_count; i++) {
+        const struct scanned_family *family = &scanned->families[i];
+        if (scanned_family_has(family, key))
+            return (struct scanned_places){.in_hash_table = family->is_hashed, .in_trees = true};
+    }
+    return (struct scanned_places){.in_hash_table = true, .in_trees = scanned->has_strays[key.space]};
+}
+
 struct scanned_family *scanned_find(struct scanned *scanned, unsigned space, struct lockstep_bytes prefix)
 {
     const struct lsm_key key = {prefix.at, (uint32_t)prefix.count, space};
@@ -56,7 +66,8 @@ struct scanned_family *scanned_add(struct scanned *scanned, unsigned space, stru
 
 bool scanned_takes_change(struct scanned *scanned, struct lsm_key key)
 {
-    bool is_ordered = scanned->changes_left[key.space] > 0;
+    const bool is_ordered = scanned->changes_left[key.space] > 0;
+    bool is_listed = false;
     if (is_ordered) scanned->changes_left[key.space]--;
 
     /* A family leaves the list with its last change, so that none of its keys enters the hash table while it is listed. */
@@ -64,10 +75,15 @@ bool scanned_takes_change(struct scanned *scanned, struct lsm_key key)
         struct scanned_family *family = &scanned->families[left - 1];
         if (!scanned_family_has(family, key)) continue;
 
-        is_ordered = true;
-        if (--family->changes_left == 0) *family = scanned->families[--scanned->family_count];
+        is_listed = true;
+        if (--family->changes_left > 0) continue;
+
+        *family = scanned->families[--scanned->family_count];
+        scanned->has_strays[key.space] = true;
     }
-    return is_ordered;
+
+    if (is_ordered && !is_listed) scanned->has_strays[key.space] = true;
+    return is_ordered || is_listed;
 }
 
 void scanned_inherit(struct scanned *scanned, const struct scanned *previous)

@@ -24,9 +24,17 @@ struct scanned_family {
 /* Empty when zeroed. */
 struct scanned {
     uint32_t changes_left[LSM_SPACES]; /* as for a family, but for a whole keyspace */
+    bool has_strays[LSM_SPACES];       /* the trees may have keys of no listed family */
     size_t family_count;
     struct scanned_family families[SCANNED_FAMILIES_MAX];
 };
+
+/* Where a memtable can have a key. */
+struct scanned_places {
+    bool in_hash_table, in_trees;
+};
+
+struct scanned_places scanned_places_of(const struct scanned *scanned, struct lsm_key key);
 
 /* The prefix of a family that contains the whole range. It is empty if only the keyspace does. */
 struct lockstep_bytes scanned_prefix_of(const struct lockstep_range *range);
