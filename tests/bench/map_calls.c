@@ -36,7 +36,7 @@ static uint32_t fired_count;
 
 /* --- the state machine --- */
 
-static uint64_t scattered(uint32_t number)
+static uint64_t number_scatter(uint32_t number)
 {
     return number * UINT64_C(0x9e3779b97f4a7c15);
 }
@@ -65,7 +65,7 @@ static void queues_step(struct lockstep_state *state, struct steps steps, uint32
         (void)lockstep_delete(state, range.key);
         break;
     case PUT_ROW:
-        (void)snprintf(key, sizeof key, "quote/%016" PRIx64, scattered(number));
+        (void)snprintf(key, sizeof key, "quote/%016" PRIx64, number_scatter(number));
         lockstep_put(state, lockstep_text(key), lockstep_text("x"));
         break;
     case SCAN:
@@ -74,7 +74,7 @@ static void queues_step(struct lockstep_state *state, struct steps steps, uint32
         memmove(last, range.key.at, last_bytes);
         break;
     case SET_TIMER:
-        (void)snprintf(key, sizeof key, "%016" PRIx64, scattered(number));
+        (void)snprintf(key, sizeof key, "%016" PRIx64, number_scatter(number));
         lockstep_timer_set(state, lockstep_text(key), TIMERS_DUE_NS + number, lockstep_text(""));
         break;
     }
@@ -96,7 +96,7 @@ static int queues_on_timer(struct lockstep_state *, struct lockstep_bytes, struc
 
 /* --- the node's work --- */
 
-static void store_flush(void)
+static void queues_flush(void)
 {
     lk_assert(map_freeze(machine.map, true) == 0);
     map_store_write(&store, machine.map);
@@ -104,11 +104,11 @@ static void store_flush(void)
     map_store_offer(&store, machine.map, nullptr, FLUSH_STORED);
 }
 
-static void store_ignore_reads(void *)
+static void queues_ignore_reads(void *)
 {
 }
 
-static void store_open(uint64_t memtable_bytes)
+static void queues_open(uint64_t memtable_bytes)
 {
     static const struct lockstep_managed definition = {.size = sizeof definition,
                                                        .name = "queues",
@@ -119,11 +119,11 @@ static void store_open(uint64_t memtable_bytes)
 
     table = managed_machine(&definition);
     direct_open(&machine, &table);
-    machine.map->env.on_reads = store_ignore_reads;
+    machine.map->env.on_reads = queues_ignore_reads;
     flush_bytes = memtable_bytes;
 }
 
-static void store_close(void)
+static void queues_close(void)
 {
     direct_close(&machine);
     map_store_remove(&store, 0);
@@ -150,12 +150,12 @@ static double steps_run(struct steps steps)
         total_ns += thread_cpu_ns() - began_ns;
 
         lk_assert(machine.outcome == LOCKSTEP_OK);
-        if (map_memtable_bytes(machine.map) >= flush_bytes) store_flush();
+        if (map_memtable_bytes(machine.map) >= flush_bytes) queues_flush();
     }
     return total_ns / steps.count;
 }
 
-static void row_print(const char *name, double ns, double base_ns)
+static void cost_print(const char *name, double ns, double base_ns)
 {
     printf("| %s | %.2f | %.2f |\n", name, ns / 1000, ns / base_ns);
 }
@@ -173,28 +173,28 @@ static void queues_compare(uint32_t pop_count, const char *condition)
     for (size_t i = 0; i < VARIANTS; i++) {
         char name[80];
         (void)snprintf(name, sizeof name, "a key from %" PRIu32 " queues%s", counts[i], condition);
-        row_print(name, ns[i], ns[0]);
+        cost_print(name, ns[i], ns[0]);
     }
 }
 
 static void queues_measure(uint32_t key_count)
 {
     /* The first queues are emptied fastest, so they get more keys. */
-    store_open(key_count * MEMTABLE_BYTES_PER_KEY);
+    queues_open(key_count * MEMTABLE_BYTES_PER_KEY);
     (void)steps_run((struct steps){PUSH, 257, 0, key_count});
     (void)steps_run((struct steps){PUSH, 9, key_count, key_count / 4});
     (void)steps_run((struct steps){POP, 257, 0, key_count / 4});
     queues_compare(key_count / 200, "");
 
     /* A memtable that is nearly full of hashed keys, of the queues and of a table with a similar name. */
-    store_flush();
+    queues_flush();
     flush_bytes = UINT64_MAX;
     (void)steps_run((struct steps){PUSH, 257, 2 * key_count, key_count / 8});
     (void)steps_run((struct steps){PUT_ROW, 1, 0, key_count / 8});
     const double scan_ns = steps_run((struct steps){SCAN, 1, 0, 2 * key_count});
-    row_print("a row of a long scan", scan_ns, scan_ns);
+    cost_print("a row of a long scan", scan_ns, scan_ns);
     queues_compare(key_count / 200, ", after long scans");
-    store_close();
+    queues_close();
 }
 
 /* The same keys in few and in very many queues, of which half is taken. */
@@ -204,23 +204,23 @@ static void many_queues_measure(uint32_t key_count)
     double ns[2];
 
     for (size_t i = 0; i < 2; i++) {
-        store_open(key_count * MEMTABLE_BYTES_PER_KEY);
+        queues_open(key_count * MEMTABLE_BYTES_PER_KEY);
         (void)steps_run((struct steps){PUSH, counts[i], 0, key_count});
         (void)steps_run((struct steps){POP, counts[i], 0, key_count / 2});
         ns[i] = steps_run((struct steps){POP, counts[i], 0, key_count / 10});
-        store_close();
+        queues_close();
 
         char name[80];
         (void)snprintf(name, sizeof name, "a key from a state of %" PRIu32 " queues", counts[i]);
-        row_print(name, ns[i], ns[0]);
+        cost_print(name, ns[i], ns[0]);
     }
 }
 
 static double timers_time_firing(uint32_t timer_count, uint64_t memtable_bytes)
 {
-    store_open(memtable_bytes);
+    queues_open(memtable_bytes);
     (void)steps_run((struct steps){SET_TIMER, 1, 0, timer_count});
-    if (map_has_tables(machine.map)) store_flush();
+    if (map_has_tables(machine.map)) queues_flush();
 
     double total_ns = 0;
     machine.time_ns = 2 * TIMERS_DUE_NS;
@@ -228,19 +228,19 @@ static double timers_time_firing(uint32_t timer_count, uint64_t memtable_bytes)
         const double began_ns = thread_cpu_ns();
         direct_tick(&machine, LOCKSTEP_TICK);
         total_ns += thread_cpu_ns() - began_ns;
-        if (map_memtable_bytes(machine.map) >= memtable_bytes) store_flush();
+        if (map_memtable_bytes(machine.map) >= memtable_bytes) queues_flush();
     }
 
-    store_close();
+    queues_close();
     return total_ns / timer_count;
 }
 
 static void timers_measure(uint32_t key_count)
 {
     const double memory_ns = timers_time_firing(key_count / 2, UINT64_MAX);
-    row_print("a timer fires, in memory", memory_ns, memory_ns);
-    row_print("a timer fires, on disk", timers_time_firing(key_count / 2, key_count * MEMTABLE_BYTES_PER_KEY),
-              memory_ns);
+    cost_print("a timer fires, in memory", memory_ns, memory_ns);
+    cost_print("a timer fires, on disk", timers_time_firing(key_count / 2, key_count * MEMTABLE_BYTES_PER_KEY),
+               memory_ns);
 }
 
 int main(int argc, char **argv)

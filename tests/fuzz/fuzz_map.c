@@ -37,7 +37,7 @@ static struct map *map;
 static struct lockstep_map *interface;
 static struct map_store store;
 
-static void keys_make(void)
+static void families_make(void)
 {
     static const struct key prefixes[FAMILIES] = {{"", 1}, {"a/", 2}, {"ab/", 3}, {"\xff", 1}};
 
@@ -47,7 +47,7 @@ static void keys_make(void)
     }
 }
 
-static struct lockstep_bytes key_of(size_t number)
+static struct lockstep_bytes family_key(size_t number)
 {
     return (struct lockstep_bytes){keys[number % KEYS].bytes, keys[number % KEYS].count};
 }
@@ -55,7 +55,7 @@ static struct lockstep_bytes key_of(size_t number)
 static bool scan_has(size_t number)
 {
     const struct lockstep_range *range = &scan->range;
-    const struct lockstep_bytes key = key_of(number);
+    const struct lockstep_bytes key = family_key(number);
     const struct lockstep_bytes start = {key.at, range->prefix.count < key.count ? range->prefix.count : key.count};
     if (model.values[scan->space][number] == 0 || tree_compare_keys(start, range->prefix) != 0) return false;
     if (tree_compare_keys(key, range->from) < 0) return false;
@@ -76,46 +76,47 @@ static void value_check(struct lockstep_bytes value, uint8_t expected)
 
 /* --- within a call. All steps use the keyspace of the current scan. --- */
 
-static void play_change(size_t number, bool is_put)
+static void play_one_key(size_t number, bool is_put)
 {
     uint8_t *value = &model.values[scan->space][number % KEYS];
     if (is_put) {
         *value = (uint8_t)(*value % UINT8_MAX + 1);
-        lk_assert(interface->put(interface, scan->space, key_of(number), (struct lockstep_bytes){value, 1}) == 0);
+        lk_assert(interface->put(interface, scan->space, family_key(number), (struct lockstep_bytes){value, 1}) == 0);
     } else {
-        lk_assert(interface->remove(interface, scan->space, key_of(number)) == (*value != 0 ? 1 : LOCKSTEP_ENOTFOUND));
+        lk_assert(interface->remove(interface, scan->space, family_key(number)) ==
+                  (*value != 0 ? 1 : LOCKSTEP_ENOTFOUND));
         *value = 0;
     }
 }
 
-static void play_many(bool is_put)
+static void play_many_keys(bool is_put)
 {
     const size_t first = input_byte(&input);
     const size_t count = input_byte(&input);
-    for (size_t i = 0; i < count; i++) play_change(first + i, is_put);
+    for (size_t i = 0; i < count; i++) play_one_key(first + i, is_put);
 }
 
 static void play_get(size_t number)
 {
-    value_check(interface->get(interface, scan->space, key_of(number)), model.values[scan->space][number]);
+    value_check(interface->get(interface, scan->space, family_key(number)), model.values[scan->space][number]);
 }
 
 /* Two bits of `shape` say how much of a key is cut off. The highest number leaves nothing. */
-static struct lockstep_bytes input_bound(unsigned shape)
+static struct lockstep_bytes input_shaped_bound(unsigned shape)
 {
-    struct lockstep_bytes key = key_of(input_byte(&input));
+    struct lockstep_bytes key = family_key(input_byte(&input));
     key.count = shape % 4 == 3 ? 0 : key.count - shape % 4;
     return key;
 }
 
-static void play_range(void)
+static void play_new_range(void)
 {
     const unsigned shape = input_byte(&input);
     scan->space = (shape >> 7) + (unsigned)(scan - scans) % 2;
     scan->range = (struct lockstep_range){.reverse = (shape & 64) != 0};
-    scan->range.prefix = input_bound(shape);
-    scan->range.from = input_bound(shape >> 2);
-    scan->range.to = input_bound(shape >> 4);
+    scan->range.prefix = input_shaped_bound(shape);
+    scan->range.from = input_shaped_bound(shape >> 2);
+    scan->range.to = input_shaped_bound(shape >> 4);
 }
 
 /* Returns the number of the key, or KEYS. */
@@ -129,7 +130,7 @@ static size_t scan_check_next(void)
         if (!scan_has(number)) continue;
 
         lk_assert(exists);
-        lk_assert(tree_compare_keys(found.key, key_of(number)) == 0);
+        lk_assert(tree_compare_keys(found.key, family_key(number)) == 0);
         value_check(found.value, model.values[scan->space][number]);
         return number;
     }
@@ -152,8 +153,8 @@ static void play_loop(void)
             return;
         }
 
-        if (advances) scan->range.key = key_of(number);
-        if (changes) play_change(number + KEYS + (how >> 3) % 5 - 2, is_put);
+        if (advances) scan->range.key = family_key(number);
+        if (changes) play_one_key(number + KEYS + (how >> 3) % 5 - 2, is_put);
     }
 }
 
@@ -239,16 +240,16 @@ static void play_restart(void)
     map_store_offer(&store, map, &totals, FLUSH_NONE);
 }
 
-static void play_step(uint8_t byte)
+static void play_letter(uint8_t byte)
 {
     switch (byte != 0 && strchr(STEPS, byte) != nullptr ? (char)byte : STEPS[byte % strlen(STEPS)]) {
-    case 'p': play_change(input_byte(&input), true); break;
-    case 'd': play_change(input_byte(&input), false); break;
-    case 'P': play_many(true); break;
-    case 'D': play_many(false); break;
+    case 'p': play_one_key(input_byte(&input), true); break;
+    case 'd': play_one_key(input_byte(&input), false); break;
+    case 'P': play_many_keys(true); break;
+    case 'D': play_many_keys(false); break;
     case 'g': play_get(input_byte(&input)); break;
     case 's': scan = &scans[input_byte(&input) % SCANS]; break;
-    case 'r': play_range(); break;
+    case 'r': play_new_range(); break;
     case 'n': play_loop(); break;
     case 'c': play_count(); break;
     case '.': play_commit(); break;
@@ -269,10 +270,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     committed = model;
     memset(scans, 0, sizeof scans);
     scan = scans;
-    keys_make();
+    families_make();
     host_open_map();
 
-    for (unsigned step = 0; step < STEPS_MAX && input.left > 0; step++) play_step(input_byte(&input));
+    for (unsigned step = 0; step < STEPS_MAX && input.left > 0; step++) play_letter(input_byte(&input));
     for (scan = scans; scan < scans + SCANS; scan++) (void)scan_check_next();
 
     map_close(map);

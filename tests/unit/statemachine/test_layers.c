@@ -101,7 +101,7 @@ static struct lockstep_bytes key_of(unsigned number)
     return (struct lockstep_bytes){key, number % 194 == 1 ? LOCKSTEP_STATE_KEY_BYTES_MAX : 2 + number % 2};
 }
 
-static unsigned number_of(const struct pair *pair)
+static unsigned key_number_of(const struct pair *pair)
 {
     return 128u * pair->bytes[0] + 2u * (pair->bytes[1] - 0xc0u) + (pair->key_bytes > 2);
 }
@@ -229,7 +229,7 @@ static void random_reads(unsigned space)
     OK(compare_get(space, random_bound()));
 }
 
-static struct lockstep_bytes bytes_of(const struct lsm_bound *bound)
+static struct lockstep_bytes kept_bytes(const struct lsm_bound *bound)
 {
     return (struct lockstep_bytes){bound->at, bound->bytes};
 }
@@ -241,17 +241,17 @@ static void keep_bytes(struct lsm_bound *bound, struct lockstep_bytes bytes)
 
 static struct lockstep_range range_of(const struct open_scan *scan)
 {
-    return (struct lockstep_range){.prefix = bytes_of(&scan->prefix),
-                                   .from = bytes_of(&scan->from),
-                                   .to = bytes_of(&scan->to),
-                                   .key = bytes_of(&scan->last),
+    return (struct lockstep_range){.prefix = kept_bytes(&scan->prefix),
+                                   .from = kept_bytes(&scan->from),
+                                   .to = kept_bytes(&scan->to),
+                                   .key = kept_bytes(&scan->last),
                                    .reverse = scan->reverse};
 }
 
 static void random_scan_range(struct open_scan *scan)
 {
     keep_bytes(&scan->prefix, (struct lockstep_bytes){key_of(below(KEYS)).at, below(3) > 0});
-    keep_bytes(&scan->from, below(2) ? random_bound() : bytes_of(&scan->prefix));
+    keep_bytes(&scan->from, below(2) ? random_bound() : kept_bytes(&scan->prefix));
     keep_bytes(&scan->to, below(2) ? random_bound() : (struct lockstep_bytes){0});
     if (below(4) == 0) scan->reverse = !scan->reverse;
     if (below(4) == 0) scan->space = random_space();
@@ -272,7 +272,7 @@ static void random_scan_step(struct open_scan *scan, bool is_queue)
         return;
     }
 
-    const unsigned number = number_of(pair);
+    const unsigned number = key_number_of(pair);
     if (!is_queue && below(8) > 0) keep_bytes(&scan->last, pair_key(pair));
     if (below(12) == 0) OK(compare_range(random_space(), (struct lockstep_range){.from = key_of(below(KEYS))}, 0));
     if (below(4) < (is_queue ? 3 : 1)) change(scan->space, number, !is_queue && below(2));
@@ -292,21 +292,25 @@ static void random_open_scans(void)
     }
 }
 
-/* A reader inherits the cursors, and finishes the current scan. It cannot use the assertions of check. */
-static void finish_scan_in_a_forked_reader(void)
+/* For a forked process, which cannot use the assertions of check. */
+static bool rest_of_scan_is_right(const struct open_scan *scan)
 {
-    const struct open_scan *scan = &w.scans[w.current_scan];
-    const pid_t pid = fork();
-    ck_assert_int_ge(pid, 0);
-
-    for (struct lockstep_range range = range_of(scan); pid == 0;) {
+    for (struct lockstep_range range = range_of(scan);;) {
         const struct pair *expected = tree_next(w.model[scan->space], &range);
         const struct pair *pair;
-        if (layers_next(w.layers, scan->space, &range, &pair) != 0) _exit(1);
-        if (pair == NULL || expected == NULL) _exit(pair != expected);
-        if (pair_bytes(pair) != pair_bytes(expected) || memcmp(pair, expected, pair_bytes(pair)) != 0) _exit(1);
+        if (layers_next(w.layers, scan->space, &range, &pair) != 0) return false;
+        if (pair == NULL || expected == NULL) return pair == expected;
+        if (pair_bytes(pair) != pair_bytes(expected) || memcmp(pair, expected, pair_bytes(pair)) != 0) return false;
         range.key = pair_key(pair);
     }
+}
+
+/* A reader inherits the cursors and the gaps. */
+static void finish_scan_in_a_forked_reader(void)
+{
+    const pid_t pid = fork();
+    if (pid == 0) _exit(rest_of_scan_is_right(&w.scans[w.current_scan]) ? 0 : 1);
+    ck_assert_int_gt(pid, 0);
 
     int status;
     ck_assert_int_eq(waitpid(pid, &status, 0), pid);
