@@ -18,7 +18,8 @@ enum {
     SCAN_READS_MIN = 16, /* so many adjacent leaves or large pairs in a row are taken for a scan */
     CELL_PREFETCH_BYTES = 3 * CACHE_LINE_BYTES,
 
-    CACHE_SLOT_BITS = 10, /* a table's cache takes up to 2 MiB */
+    CACHE_SET_BITS = 8, /* a table's cache takes up to 2 MiB */
+    CACHE_WAYS = 4,
     CACHED_BLOCK_BYTES_MAX = 2 * SSTABLE_BLOCK_BYTES - 256,
 };
 
@@ -29,6 +30,14 @@ struct reader_block {
     _Alignas(struct pair) uint8_t bytes[];
 };
 static_assert(SSTABLE_BLOCK_BYTES_MAX <= UINT16_MAX, "an offset in a block has 16 bits");
+
+/* The cached blocks whose offsets have the same hash, the most recently used first. */
+struct reader_cache_set {
+    struct reader_cache_way {
+        uint64_t offset;
+        struct reader_block *block; /* or NULL */
+    } ways[CACHE_WAYS];
+};
 
 struct reader_index {
     struct lsm_key first_key;
@@ -70,7 +79,7 @@ struct sstable {
     struct reader_probe probe; /* from sstable_find_begin() */
 
     struct reader_block *path[SSTABLE_HEIGHT_MAX]; /* the leaf first, the root last */
-    struct reader_block **cache;                   /* by a hash of the offset. NULL until the first search */
+    struct reader_cache_set *cache;                /* NULL until the first search */
     struct reader_scan leaf_scan, pair_scan;
 };
 
@@ -375,13 +384,25 @@ static struct reader_block *reader_inner_block(struct sstable *table, unsigned h
 {
     if (table->mapping == NULL || place->bytes > CACHED_BLOCK_BYTES_MAX) return table->path[height];
 
-    if (table->cache == NULL) table->cache = calloc(1 << CACHE_SLOT_BITS, sizeof(struct reader_block *));
+    if (table->cache == NULL) table->cache = calloc(1 << CACHE_SET_BITS, sizeof *table->cache);
     if (table->cache == NULL) return table->path[height];
 
     const uint64_t golden_ratio = 0x9e3779b97f4a7c15;
-    struct reader_block **slot = &table->cache[place->offset * golden_ratio >> (64 - CACHE_SLOT_BITS)];
-    if (*slot == NULL) *slot = reader_allocate_block(CACHED_BLOCK_BYTES_MAX);
-    return *slot != NULL ? *slot : table->path[height];
+    struct reader_cache_way *ways = table->cache[place->offset * golden_ratio >> (64 - CACHE_SET_BITS)].ways;
+    size_t number = 0;
+    while (number < CACHE_WAYS - 1 && ways[number].offset != place->offset) number++;
+
+    struct reader_block *block = ways[number].block;
+    if (block == NULL) block = reader_allocate_block(CACHED_BLOCK_BYTES_MAX);
+    if (block == NULL) return table->path[height];
+
+    for (; number > 0; number--) ways[number] = ways[number - 1];
+    ways[0] = (struct reader_cache_way){place->offset, block};
+
+    /* A binary search would wait for one cache line after the other. */
+    for (size_t at = 0; at < sizeof *block + place->bytes; at += CACHE_LINE_BYTES)
+        __builtin_prefetch((const uint8_t *)block + at);
+    return block;
 }
 
 static int reader_load_block(struct sstable *table, struct reader_block *block, const struct sstable_child *place,
@@ -704,7 +725,8 @@ void sstable_close(struct sstable *table)
     free(table->indexes);
     free(table->list);
     for (size_t i = 0; i < SSTABLE_HEIGHT_MAX; i++) free(table->path[i]);
-    for (size_t i = 0; table->cache != NULL && i < 1 << CACHE_SLOT_BITS; i++) free(table->cache[i]);
+    for (size_t set = 0; table->cache != NULL && set < 1 << CACHE_SET_BITS; set++)
+        for (size_t way = 0; way < CACHE_WAYS; way++) free(table->cache[set].ways[way].block);
     free(table->cache);
     free(table);
 }
