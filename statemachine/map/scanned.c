@@ -27,22 +27,6 @@ struct lockstep_bytes scanned_prefix_of(const struct lockstep_range *range)
     return (struct lockstep_bytes){low.at, bytes};
 }
 
-static bool scanned_family_has(const struct scanned_family *family, struct lsm_key key)
-{
-    return family->space == key.space && family->prefix_bytes <= key.bytes && family->prefix[0] == key.at[0] &&
-           memcmp(family->prefix, key.at, family->prefix_bytes) == 0;
-}
-
-struct scanned_places scanned_places_of(const struct scanned *scanned, struct lsm_key key)
-{
-    for (size_t i = 0; i < scanned->family_count; i++) {
-        const struct scanned_family *family = &scanned->families[i];
-        if (scanned_family_has(family, key))
-            return (struct scanned_places){.in_hash_table = family->is_hashed, .in_trees = true};
-    }
-    return (struct scanned_places){.in_hash_table = true, .in_trees = scanned->has_strays[key.space]};
-}
-
 struct scanned_family *scanned_find(struct scanned *scanned, unsigned space, struct lockstep_bytes prefix)
 {
     const struct lsm_key key = {prefix.at, (uint32_t)prefix.count, space};
