@@ -191,6 +191,9 @@ static void api_free(struct api *api)
 {
     lk_assert(api->closing);
 
+    /* The node no longer answers the requests that are still open. */
+    for (uint32_t i = 0; i < api->works_used; i++) quota_release(api, api->works[i].caller);
+
     stream_forget(api);
     while (!LIST_EMPTY(&api->closed)) api_connection_free(LIST_FIRST(&api->closed));
     audit_close(&api->audit);
