@@ -16,7 +16,7 @@
     "  ? QUERY            as with 'lockstep query'\n"                                                                  \
     "  + 15m              let this time pass; each timer fires at its moment\n"                                        \
     "  ++ 15m             jump over this time, as in an outage; timers fire late\n"                                    \
-    "  @NAME LINE         a command or a query of the client, or the PROXY/CALLER, with this name\n"                   \
+    "  @NAME LINE         a command or a query of this client, or PROXY/CALLER\n"                                      \
     "  ! COMMAND          as an operator, such as: ! .limits quota=BYTES\n"                                            \
     "  % 01 ff            bytes in hexadecimal, as a command or after ?\n"                                             \
     "  = TEXT             the line before must print TEXT, in which ... is any text\n"                                 \
