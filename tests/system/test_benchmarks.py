@@ -77,7 +77,8 @@ class Benchmarks(BenchmarkCase):
             self.check_rows(out, r"`import etcd` \| key \| [\d,]+")
 
     def test_library_measures_transfers_with_and_without_concurrency(self):
-        out = self.bench("library", "--calls 2000 --accounts 100 --rounds 1 --no-release", "--dir", self.directory)
+        options = "--calls 2000 --accounts 100 --rounds 1 --no-warm-up --no-release"
+        out = self.bench("library", options, "--dir", self.directory)
         self.check_rows(out, r"1,280 in flight \| this build", r"one at a time \| this build")
 
     def test_map_times_queues_and_timers(self):
