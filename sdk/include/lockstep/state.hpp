@@ -104,13 +104,21 @@ public:
 
     static void give_back(std::unique_ptr<M> message)
     {
-        if (parsed_bytes_ <= kParsedBytesMax)
+        if (kChecksIndexes && parsed_bytes_ <= kParsedBytesMax)
             message_ = std::move(message);
         else
             parsed_bytes_ = 0;
     }
 
 private:
+    /* A cleared list keeps its elements in memory. Without protobuf's check, a handler that indexes an empty list would
+     * read what another client has sent. */
+#ifdef NDEBUG
+    static constexpr bool kChecksIndexes = false;
+#else
+    static constexpr bool kChecksIndexes = true;
+#endif
+
     /* A message can grow with each use, and never shrinks. So it is freed once it has seen this much. */
     static constexpr size_t kParsedBytesMax = 16 << 10;
 
