@@ -17,7 +17,7 @@ import grpc
 
 import table_cases
 from harness import process, settings
-from harness.case import main, say
+from harness.case import full_length_only, main, say
 from harness.cluster import until
 from test_languages import CRATE, LanguageCase
 from test_machine import MachineCase, build
@@ -119,8 +119,8 @@ class Wrapper(LanguageCase):
         shutil.copytree(SOURCES, cls.folder, dirs_exist_ok=True)
 
         # Use the default compiler. The one in /usr/bin may be older, and lack std::format.
-        program = f"PATH={shlex.quote(os.environ['PATH'])} {settings.PROGRAM}"
-        cls.shell(f"{program} machine build wrapper.cpp *.proto --flags='-O0 -g0 -Wall -Wextra -Wshadow'")
+        cls.program = f"PATH={shlex.quote(os.environ['PATH'])} {settings.PROGRAM}"
+        cls.shell(f"{cls.program} machine build wrapper.cpp *.proto --flags='-O0 -g0 -Wall -Wextra -Wshadow'")
 
     def test_keys_ranges_and_failures(self):
         self.converse(
@@ -171,6 +171,11 @@ class Wrapper(LanguageCase):
 
         # The kit must not blame the author for that memory. The allowed variable is an extension in legacy.proto.
         self.assertNotIn("static variables", self.machine("check wrapper.so --allow _ZN6legacy2v15extraE"))
+
+    @full_length_only
+    def test_no_request_is_reused_where_protobuf_checks_no_index(self):
+        self.shell(f"{self.program} machine build wrapper.cpp *.proto --flags='-O0 -g0 -DNDEBUG' --out unchecked.so")
+        self.converse("unchecked.so", [("small request", "113,0,")])
 
     def test_invalid_text_fails_the_call_with_the_name_of_its_field(self):
         fault = "1002: cannot encode a notes.v1.Note: the field notes.v1.Note.tags has invalid UTF-8"
