@@ -6,6 +6,8 @@
  * Owns: the tree and its pairs. */
 #include "statemachine/map/gaps.h"
 
+#include <errno.h>
+
 #include "base/assert.h"
 #include "base/copy.h"
 #include "statemachine/runtime/tree.h"
@@ -60,7 +62,9 @@ static void gaps_store(struct gaps *gaps, struct gap gap, enum gap_anchor anchor
 {
     if (lsm_key_compare(gap.low, gap.high) >= 0) return;
 
+    const int saved_errno = errno;
     struct pair *pair = tree_allocate_pair(gaps->tree, 1 + (size_t)gap.low.bytes, 2 + (size_t)gap.high.bytes);
+    errno = saved_errno;
     if (pair == nullptr) return;
 
     uint8_t *value = gap_encode_bound(pair->bytes, gap.low);
@@ -70,6 +74,7 @@ static void gaps_store(struct gaps *gaps, struct gap gap, enum gap_anchor anchor
     struct pair *unused = nullptr;
     if (!tree_put(gaps->tree, pair, &unused)) unused = pair;
     gaps_release(gaps, unused);
+    errno = saved_errno;
 }
 
 uint64_t gaps_bytes(const struct gaps *gaps)
@@ -84,7 +89,7 @@ uint64_t gaps_bytes(const struct gaps *gaps)
  * grows gradually. The tree's hash serves as the random number. */
 static void gaps_evict(struct gaps *gaps)
 {
-    while (gaps_bytes(gaps) > GAPS_BYTES_MAX) {
+    while (gaps_bytes(gaps) > gaps->bytes_max) {
         const struct tree_totals *totals = tree_totals(gaps->tree);
         gaps_release(gaps, gaps_take(gaps, tree_at(gaps->tree, totals->hash % totals->count)));
     }
@@ -101,7 +106,9 @@ bool gaps_find(const struct gaps *gaps, struct lsm_key bound, struct gap *ret)
 
 void gaps_add(struct gaps *gaps, struct gap gap)
 {
+    const int saved_errno = errno;
     if (gaps->tree == nullptr) gaps->tree = tree_open();
+    errno = saved_errno;
     if (gaps->tree == nullptr) return;
     gaps->spaces |= 1U << gap.low.space;
 

@@ -2,15 +2,12 @@
 /* gaps.h - a set of "gaps": ranges that are known to have no live key. Timers and queues ask again and again for the
  * first key after the same deleted keys, and a gap lets that scan begin after them.
  *
- * The set may forget any gap, and does so when memory is short. So no function fails.
+ * The set may forget any gap, and does so when memory is short. So no function fails, or changes errno.
  * Thread: one at a time. */
 #ifndef LOCKSTEP_STATEMACHINE_MAP_GAPS_H
 #define LOCKSTEP_STATEMACHINE_MAP_GAPS_H
 
 #include "storage/lsm/record.h"
-
-/* Enough for about 300,000 gaps between short keys. Beyond that, each new gap replaces a random one. */
-constexpr uint64_t GAPS_BYTES_MAX = 32 << 20;
 
 /* From `low` up to, but not including, `high`. A gap may extend into later keyspaces. */
 struct gap {
@@ -20,7 +17,8 @@ struct gap {
 /* Empty when zeroed. */
 struct gaps {
     struct tree *tree;
-    uint32_t spaces; /* a bit for each keyspace that has had a gap */
+    uint32_t spaces;    /* a bit for each keyspace that has had a gap */
+    uint64_t bytes_max; /* beyond that, each new gap replaces a random one. One between short keys takes 110 bytes */
 };
 
 void gaps_close(struct gaps *gaps);

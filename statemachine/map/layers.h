@@ -17,6 +17,10 @@ struct layers;
 struct layers *layers_open(void);         /* an empty map; NULL = out of memory */
 void layers_close(struct layers *layers); /* takes NULL */
 
+/* Size the caches for memtables of this size: the gaps take up to an eighth of it, and so do the block caches of all
+ * SSTables together. 0 = the default of `storage.memtable`. Call this before the map gets SSTables. */
+void layers_size_caches(struct layers *layers, uint64_t memtable_bytes);
+
 /* For tests: limit the hash tables of later memtables, so that a few keys already give several runs and collisions. */
 void layers_use_tiny_hash_tables(struct layers *layers, uint64_t seed);
 

@@ -112,19 +112,40 @@ static int layers_cursor_claim_leaves(struct layers_cursor *cursor)
     return rc;
 }
 
-/* Find the head of every run anew. */
-static int layers_cursor_seek(struct layers_cursor *cursor)
+/* Bring a table from an earlier position to the front. That is usually the same record, or the next one. */
+static int layers_cursor_catch_up(struct layers_cursor *cursor, size_t number)
+{
+    struct layers_span *span = &cursor->scan.span;
+    struct layers_head *head = &cursor->heads[number];
+
+    for (unsigned tried = 0; tried < 2; tried++) {
+        const int rc = layers_cursor_read_head(cursor, number);
+        if (rc != 0) return rc;
+        if (head->record.pair == nullptr || !layers_span_meets(span, head->key, layers_span_front(span))) return 0;
+
+        head->count_before = span->reverse ? head->count_before - 1 : head->count_before + 1;
+    }
+    return layers_run_seek(&cursor->scan, &cursor->scan.runs[number], &head->count_before);
+}
+
+/* Find the head of every run anew.
+ * resumes  the position of each table is at or before the front, and probably near it */
+static int layers_cursor_seek(struct layers_cursor *cursor, bool resumes)
 {
     struct layers_scan *scan = &cursor->scan;
     scan->layers->leaf_reader = cursor;
     cursor->order_count = layers_span_is_empty(&scan->span) ? 0 : scan->run_count;
     cursor->passed_count = cursor->order_count;
+    cursor->has_positions = cursor->order_count > 0;
 
     for (size_t number = 0; number < cursor->order_count; number++) {
         cursor->order[number] = (uint8_t)number;
-        if (scan->runs[number].tree != nullptr) continue;
+        const struct layers_run *run = &scan->runs[number];
+        if (run->tree != nullptr) continue;
 
-        const int rc = layers_run_seek(scan, &scan->runs[number], &cursor->heads[number].count_before);
+        const int rc = resumes && run->table != nullptr
+                           ? layers_cursor_catch_up(cursor, number)
+                           : layers_run_seek(scan, run, &cursor->heads[number].count_before);
         if (rc != 0) return rc;
     }
     return layers_cursor_load(cursor);
@@ -173,8 +194,11 @@ int layers_cursor_exclude(struct layers_cursor *cursor, struct lsm_key key, bool
     if (top != nullptr && lsm_key_compare(top->key, key) == 0) {
         if (top->record.table != nullptr) *ret_newest = top->record;
 
+        /* A key that only the active memtable has leaves no tombstone, so it is no reason for a gap. */
+        const bool is_active = cursor->order[0] >= cursor->scan.lower_run_count;
+        if (!is_active || top->record.weight != LSM_ADDED) cursor->dead_count++;
+
         layers_cursor_pass(cursor);
-        cursor->dead_count++;
         if (is_put) layers_cursor_restart(cursor);
         return 0;
     }
@@ -237,7 +261,7 @@ static int layers_cursor_skip(struct layers_cursor *cursor, bool follows_key)
             rc = layers_scan_skip_tombstones(&cursor->scan);
             has_jumped = true;
         }
-        if (rc == 0) rc = has_jumped ? layers_cursor_seek(cursor) : layers_cursor_load(cursor);
+        if (rc == 0) rc = has_jumped ? layers_cursor_seek(cursor, false) : layers_cursor_load(cursor);
         if (rc != 0) return rc;
     }
 
@@ -278,6 +302,16 @@ static int layers_cursor_continue(struct layers_cursor *cursor, struct layers_sp
     return rc;
 }
 
+/* Whether `wanted` begins at or after the cursor's front. Tables never change, so they can then keep their positions,
+ * even if a change has shortened or closed the cursor. */
+static bool layers_cursor_can_resume(struct layers_cursor *cursor, struct layers_span *wanted)
+{
+    const struct layers_span *span = &cursor->scan.span;
+    if (!cursor->has_positions || span->space != wanted->space || span->reverse != wanted->reverse) return false;
+
+    return layers_span_compare(span, layers_cursor_front(cursor), lsm_bound_key(layers_span_front(wanted))) <= 0;
+}
+
 int layers_next(struct layers *layers, unsigned space, const struct lockstep_range *range, const struct pair **ret)
 {
     struct layers_span wanted;
@@ -296,6 +330,8 @@ int layers_next(struct layers *layers, unsigned space, const struct lockstep_ran
     int rc = cursor->is_open ? layers_cursor_continue(cursor, &wanted, follows_key, &knows) : 0;
 
     if (rc == 0 && !knows) {
+        const bool resumes = follows_key && layers_cursor_can_resume(cursor, &wanted);
+
         struct layers_span *span = &cursor->scan.span;
         span->space = space;
         span->reverse = wanted.reverse;
@@ -306,7 +342,7 @@ int layers_next(struct layers *layers, unsigned space, const struct lockstep_ran
         (void)layers_cursor_jump(cursor);
 
         cursor->is_open = !is_hashed;
-        rc = layers_cursor_seek(cursor);
+        rc = layers_cursor_seek(cursor, resumes);
         if (rc == 0) rc = layers_cursor_skip(cursor, follows_key);
     }
     if (rc != 0) return rc;

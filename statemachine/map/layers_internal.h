@@ -66,6 +66,7 @@ struct layers_span {
 struct layers_scan {
     struct layers *layers;
     size_t run_count;
+    size_t lower_run_count;                  /* so many are below the active memtable */
     struct layers_run runs[LAYERS_RUNS_MAX]; /* the oldest first */
     struct layers_span span;
 };
@@ -80,7 +81,8 @@ struct layers_head {
 /* The last scan, kept for its next step. See layers_cursor.c. */
 struct layers_cursor {
     bool is_open;
-    unsigned dead_count; /* of the deleted keys that were passed since `start`, and are not in a gap */
+    bool has_positions;  /* the `count_before` of each table is right, even if the cursor is closed */
+    unsigned dead_count; /* of the tombstones that were passed since `start`, and are not in a gap */
 
     /* The runs that have a head, in the order of the heads. The first `passed_count` must still load their next one. */
     size_t order_count, passed_count;
@@ -120,6 +122,7 @@ struct layers {
     /* The last key that a get has found in no table. A call often checks that a key is new long before it adds it. */
     struct lsm_bound absent_keys[LAYERS_MEMORIES];
 
+    uint64_t blocks_bytes_max; /* for the block caches of all tables */
     struct gaps gaps;
     const struct layers_cursor *leaf_reader; /* whose heads are in the leaves that the tables have loaded; or NULL */
     struct layers_cursor cursors[LAYERS_MEMORIES];

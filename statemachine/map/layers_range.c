@@ -72,6 +72,8 @@ void layers_scan_list_runs(struct layers_scan *scan, struct layers *layers, stru
         const struct scanned_family *family = scanned_find(&layers->sealed->scanned, scan->span.space, prefix);
         layers_scan_add_memtable(scan, layers->sealed, family == NULL || family->is_hashed);
     }
+
+    scan->lower_run_count = scan->run_count;
     layers_scan_add_memtable(scan, layers->active, is_hashed);
 }
 

@@ -13,6 +13,7 @@ struct map;
 /* Both functions get host->context. They may be NULL for a map that is never flushed and gets no SSTables. */
 struct map_env {
     const struct lockstep_host *host; /* for log() and progress(); must outlive the map */
+    uint64_t memtable_bytes;          /* `storage.memtable`, of which the caches get a share; 0 = its default */
 
     /* An SSTable is unreadable (table_id 0 = unknown), or memory has run out outside a change. From now on the map
      * finds no pair, and every change fails. Need not return. */

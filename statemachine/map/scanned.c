@@ -38,12 +38,26 @@ struct scanned_family *scanned_find(struct scanned *scanned, unsigned space, str
     return nullptr;
 }
 
+/* The last family takes the place of the dropped one, whose keys stay in the trees. */
+static void scanned_drop(struct scanned *scanned, struct scanned_family *family)
+{
+    scanned->has_strays[family->space] = true;
+    *family = scanned->families[--scanned->family_count];
+}
+
 struct scanned_family *scanned_add(struct scanned *scanned, unsigned space, struct lockstep_bytes prefix)
 {
-    if (prefix.count == 0 || scanned->family_count == SCANNED_FAMILIES_MAX) return nullptr;
+    if (prefix.count == 0) return nullptr;
+
+    if (scanned->family_count == SCANNED_FAMILIES_MAX) {
+        for (size_t left = scanned->family_count; left > 0; left--)
+            if (scanned->families[left - 1].space == space) scanned_drop(scanned, &scanned->families[left - 1]);
+        return nullptr;
+    }
 
     struct scanned_family *family = &scanned->families[scanned->family_count++];
     *family = (struct scanned_family){.space = (uint8_t)space, .prefix_bytes = (uint8_t)prefix.count};
+    family->filter_index = (uint8_t)(MAX(prefix.count, 2) - 2);
     memcpy(family->prefix, prefix.at, prefix.count);
     return family;
 }
@@ -60,10 +74,7 @@ bool scanned_takes_change(struct scanned *scanned, struct lsm_key key)
         if (!scanned_family_has(family, key)) continue;
 
         is_listed = true;
-        if (--family->changes_left > 0) continue;
-
-        *family = scanned->families[--scanned->family_count];
-        scanned->has_strays[key.space] = true;
+        if (--family->changes_left == 0) scanned_drop(scanned, family);
     }
 
     if (is_ordered && !is_listed) scanned->has_strays[key.space] = true;

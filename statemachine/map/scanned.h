@@ -16,6 +16,7 @@ struct scanned_family {
     uint32_t changes_left; /* so many more go to the trees, unless another scan comes */
     uint8_t space;
     uint8_t prefix_bytes; /* at least 1 */
+    uint8_t filter_index; /* of the byte before the separator, in which similar prefixes usually differ */
     bool is_hashed;       /* the hash table has keys of this family, from before its first scan */
     bool is_inherited;    /* from the previous memtable, and not scanned since */
     uint8_t prefix[SCANNED_PREFIX_BYTES_MAX];
@@ -36,8 +37,11 @@ struct scanned_places {
 
 static inline bool scanned_family_has(const struct scanned_family *family, struct lsm_key key)
 {
-    return family->space == key.space && family->prefix_bytes <= key.bytes && family->prefix[0] == key.at[0] &&
-           memcmp(family->prefix, key.at, family->prefix_bytes) == 0;
+    if (family->space != key.space || family->prefix_bytes > key.bytes) return false;
+    if (family->prefix[0] != key.at[0]) return false;
+    if (family->prefix[family->filter_index] != key.at[family->filter_index]) return false;
+
+    return memcmp(family->prefix, key.at, family->prefix_bytes) == 0;
 }
 
 /* Every lookup asks this. */
@@ -57,7 +61,8 @@ struct lockstep_bytes scanned_prefix_of(const struct lockstep_range *range);
 /* Returns NULL if there is no such family. */
 struct scanned_family *scanned_find(struct scanned *scanned, unsigned space, struct lockstep_bytes prefix);
 
-/* Add a family, whose `changes_left` and `is_hashed` the caller sets. NULL = the prefix is empty, or the list is full. */
+/* Add a family, whose `changes_left` and `is_hashed` the caller sets. NULL = the prefix is empty, or the list was
+ * full. A full list loses all families of this keyspace, because each one slows down every lookup. */
 struct scanned_family *scanned_add(struct scanned *scanned, unsigned space, struct lockstep_bytes prefix);
 
 /* Count a change of a key that has no entry in the hash table. Returns whether its record belongs in a tree. */

@@ -176,7 +176,9 @@ void runner_tune_malloc(const struct runner *runner)
 
 int runner_map_open(struct runner *runner)
 {
-    const struct map_env env = {
-        .host = &runner->services, .on_failure = runner_tables_fail, .on_reads = runner_tables_note_progress};
+    const struct map_env env = {.host = &runner->services,
+                                .memtable_bytes = runner->setup.memtable_bytes,
+                                .on_failure = runner_tables_fail,
+                                .on_reads = runner_tables_note_progress};
     return map_open(&env, &runner->map);
 }

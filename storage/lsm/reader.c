@@ -5,6 +5,7 @@
  * copies, which are checked once. The kernel may evict a mapped page and read it again, so bytes in the mapping are
  * checked each time they are returned.
  * No size or offset from the file is trusted, even under a valid checksum. */
+#include <errno.h>
 #include <stdlib.h>
 #include <sys/param.h>
 
@@ -18,7 +19,7 @@ enum {
     SCAN_READS_MIN = 16, /* so many adjacent leaves or large pairs in a row are taken for a scan */
     CELL_PREFETCH_BYTES = 3 * CACHE_LINE_BYTES,
 
-    CACHE_SET_BITS = 8, /* a table's cache takes up to 2 MiB */
+    CACHE_SETS_MAX = 256, /* a table's cache takes up to 2 MiB */
     CACHE_WAYS = 4,
     CACHED_BLOCK_BYTES_MAX = 2 * SSTABLE_BLOCK_BYTES - 256,
 };
@@ -80,6 +81,7 @@ struct sstable {
 
     struct reader_block *path[SSTABLE_HEIGHT_MAX]; /* the leaf first, the root last */
     struct reader_cache_set *cache;                /* NULL until the first search */
+    size_t cache_set_count;                        /* 0 = nothing is cached */
     struct reader_scan leaf_scan, pair_scan;
 };
 
@@ -377,23 +379,52 @@ static struct reader_block *reader_allocate_block(size_t capacity_bytes)
     return block;
 }
 
+static void reader_free_cache(struct sstable *table)
+{
+    for (size_t set = 0; table->cache != NULL && set < table->cache_set_count; set++)
+        for (size_t way = 0; way < CACHE_WAYS; way++) free(table->cache[set].ways[way].block);
+    free(table->cache);
+    table->cache = NULL;
+}
+
+void sstable_limit_cache(struct sstable *table, uint64_t bytes_max)
+{
+    const size_t block_bytes = sizeof(struct reader_block) + CACHED_BLOCK_BYTES_MAX;
+    const size_t set_bytes = sizeof(struct reader_cache_set) + CACHE_WAYS * block_bytes;
+    const size_t set_count = MIN(bytes_max / set_bytes, CACHE_SETS_MAX);
+    if (table->mapping == NULL || set_count == table->cache_set_count) return;
+
+    reader_free_cache(table);
+    table->cache_set_count = set_count;
+}
+
+/* Zeroed memory, or NULL. The runner would take errno ENOMEM for a fault of the state machine. */
+static void *reader_allocate_for_cache(size_t bytes)
+{
+    const int saved_errno = errno;
+    void *memory = calloc(1, bytes);
+    errno = saved_errno;
+    return memory;
+}
+
 /* The memory for an inner block, which may hold it already. Scans that take turns between many ranges would otherwise
  * copy and check a whole path each time. */
 static struct reader_block *reader_inner_block(struct sstable *table, unsigned height,
                                                const struct sstable_child *place)
 {
-    if (table->mapping == NULL || place->bytes > CACHED_BLOCK_BYTES_MAX) return table->path[height];
+    if (table->cache_set_count == 0 || place->bytes > CACHED_BLOCK_BYTES_MAX) return table->path[height];
 
-    if (table->cache == NULL) table->cache = calloc(1 << CACHE_SET_BITS, sizeof *table->cache);
+    if (table->cache == NULL) table->cache = reader_allocate_for_cache(table->cache_set_count * sizeof *table->cache);
     if (table->cache == NULL) return table->path[height];
 
     const uint64_t golden_ratio = 0x9e3779b97f4a7c15;
-    struct reader_cache_way *ways = table->cache[place->offset * golden_ratio >> (64 - CACHE_SET_BITS)].ways;
+    const uint64_t hash = place->offset * golden_ratio >> 32;
+    struct reader_cache_way *ways = table->cache[hash * table->cache_set_count >> 32].ways;
     size_t number = 0;
     while (number < CACHE_WAYS - 1 && ways[number].offset != place->offset) number++;
 
     struct reader_block *block = ways[number].block;
-    if (block == NULL) block = reader_allocate_block(CACHED_BLOCK_BYTES_MAX);
+    if (block == NULL) block = reader_allocate_for_cache(sizeof *block + CACHED_BLOCK_BYTES_MAX);
     if (block == NULL) return table->path[height];
 
     for (; number > 0; number--) ways[number] = ways[number - 1];
@@ -484,9 +515,12 @@ int sstable_seek(struct sstable *table, struct lsm_key bound, struct sstable_ran
     *ret = (struct sstable_rank){0};
     if (table->footer.height == 0) return 0;
 
-    /* The loaded leaf is enough if it has records on both sides of the bound. */
+    /* The loaded leaf is enough if, on each side of the bound, it has a record or the table ends. */
     unsigned before = reader_search_block(leaf, goal);
-    if (before == 0 || before == leaf->count) {
+    const bool may_be_earlier = before == 0 && leaf->place.before.count > 0;
+    const bool may_be_later =
+        before == leaf->count && leaf->place.before.count + before != table->footer.info.records.count;
+    if (leaf->count == 0 || may_be_earlier || may_be_later) {
         int rc = reader_descend(table, goal);
         if (rc != 0) return rc;
         before = reader_search_block(leaf, goal);
@@ -725,9 +759,7 @@ void sstable_close(struct sstable *table)
     free(table->indexes);
     free(table->list);
     for (size_t i = 0; i < SSTABLE_HEIGHT_MAX; i++) free(table->path[i]);
-    for (size_t set = 0; table->cache != NULL && set < 1 << CACHE_SET_BITS; set++)
-        for (size_t way = 0; way < CACHE_WAYS; way++) free(table->cache[set].ways[way].block);
-    free(table->cache);
+    reader_free_cache(table);
     free(table);
 }
 

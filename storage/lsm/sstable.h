@@ -83,6 +83,10 @@ void sstable_close(struct sstable *table); /* takes NULL */
 
 const struct sstable_info *sstable_about(const struct sstable *table);
 
+/* Let a mapped table cache inner blocks in up to so much memory, and at most 2 MiB. Until then it caches none. If
+ * memory runs out, searches go without the cache, and leave errno unchanged. */
+void sstable_limit_cache(struct sstable *table, uint64_t bytes_max);
+
 /* A checked record of an SSTable. Only its header, sizes and key may be read directly, and only until the next search
  * in that table. */
 struct sstable_entry {

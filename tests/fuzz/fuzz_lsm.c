@@ -57,6 +57,7 @@ static void search_table(const struct lsm_tables *tables)
 {
     struct sstable *table;
     if (sstable_open(tables->disk, tables->directory, tables->infos, SSTABLE_MAPPED, &table) != 0) return;
+    sstable_limit_cache(table, 16 << 10);
 
     for (uint8_t byte = 0; byte <= KEYS; byte++) {
         const struct lsm_key key = {&byte, 1, 0};

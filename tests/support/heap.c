@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/support/heap.h"
 
+#include <errno.h>
 #include <malloc.h>
 #include <stdbool.h>
 
@@ -13,7 +14,10 @@ _Thread_local unsigned heap_countdown;
 
 static bool heap_fails(void)
 {
-    return heap_countdown != 0 && --heap_countdown == 0;
+    if (heap_countdown == 0 || --heap_countdown > 0) return false;
+
+    errno = ENOMEM;
+    return true;
 }
 
 static int64_t heap_size(void *memory)

@@ -15,7 +15,7 @@ foreach name, dependencies : {
     dep_heap,
     dep_unit,
   ],
-  'layers': [dep_sim, dep_unit, declare_dependency(link_args: '-Wl,--wrap=sstable_at')],
+  'layers': [dep_heap, dep_sim, dep_unit, declare_dependency(link_args: '-Wl,--wrap=sstable_at,--wrap=sstable_seek')],
   'managed_feed': [dep_direct, dep_unit],
   'managed_indexes': dep_items_rig,
   'managed_json': [dep_shapes, dep_unit],

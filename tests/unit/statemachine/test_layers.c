@@ -2,6 +2,7 @@
 /* test_layers.c - fuzzes the layered map and the LSM tree below it against plain trees. A memtable of a few KiB is
  * flushed to tiny SSTables, across rollbacks, dropped flushes, compactions, transfers, restarts and flipped bits.
  * Scans come in phases, so that keys move between the hash tables and the trees of a memtable. */
+#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/wait.h>
@@ -13,6 +14,7 @@
 #include "lockstep/errors.h"
 #include "statemachine/map/layers.h"
 #include "storage/lsm/batch.h"
+#include "tests/support/heap.h"
 #include "tests/support/unit.h"
 
 #define OK(call) ck_assert_int_eq((call), 0)
@@ -50,14 +52,23 @@ static struct world {
     struct lsm_totals sealed_state;
 
     bool has_tiny_hash_tables;
-    bool skips_scans; /* so that keys collect in the hash tables */
+    uint64_t nominal_memtable_bytes; /* for the caches */
+    bool skips_scans;                /* so that keys collect in the hash tables */
 
     unsigned read_space, read_number; /* of the last get */
     struct open_scan scans[3];
     unsigned current_scan;
 } w;
 
-static uint64_t record_reads;
+static uint64_t record_reads, table_seeks;
+
+int __real_sstable_seek(struct sstable *table, struct lsm_key bound, struct sstable_rank *ret);
+int __wrap_sstable_seek(struct sstable *table, struct lsm_key bound, struct sstable_rank *ret);
+int __wrap_sstable_seek(struct sstable *table, struct lsm_key bound, struct sstable_rank *ret)
+{
+    table_seeks++;
+    return __real_sstable_seek(table, bound, ret);
+}
 
 int __real_sstable_at(struct sstable *table, uint64_t index, struct sstable_entry *ret);
 int __wrap_sstable_at(struct sstable *table, uint64_t index, struct sstable_entry *ret);
@@ -462,6 +473,7 @@ static int restart(void)
     const struct lsm_tables tables = tables_from(0);
     layers_close(w.layers);
     w.layers = layers_open();
+    layers_size_caches(w.layers, w.nominal_memtable_bytes);
     if (w.has_tiny_hash_tables) layers_use_tiny_hash_tables(w.layers, random_u64(&w.random));
     return layers_restore(w.layers, &tables, &w.stored);
 }
@@ -552,6 +564,8 @@ static void random_history(unsigned calls)
 TEST_LOOP(every_answer_count_and_hash_equals_that_of_a_plain_tree, 0, 4)
 {
     random_seed(&w.random, unit_seed(1) * 4 + (uint64_t)_i);
+    w.nominal_memtable_bytes = (uint64_t[]){0, 0, 4 << 10, 256 << 10}[_i];
+    layers_size_caches(w.layers, w.nominal_memtable_bytes);
     w.has_tiny_hash_tables = _i > 0;
     if (w.has_tiny_hash_tables) layers_use_tiny_hash_tables(w.layers, random_u64(&w.random));
     random_history((unsigned)unit_rounds(1000));
@@ -638,6 +652,60 @@ TEST_LOOP(a_scan_reads_each_record_once_however_many_tables_there_are, 0, 2)
     record_reads = 0;
     OK(compare_range(0, (struct lockstep_range){.reverse = _i}, KEYS + 1));
     ck_assert_uint_le(record_reads, KEYS + TABLES);
+}
+
+TEST_LOOP(a_loop_that_writes_just_ahead_of_itself_seeks_only_once_in_each_table, 0, 2)
+{
+    enum { TABLES = 5 };
+    for (unsigned table = 0; table < TABLES; table++) flush_keys(table, KEYS, TABLES, true);
+
+    struct open_scan scan = {.reverse = _i};
+    table_seeks = 0;
+    for (unsigned step = 1; step < KEYS; step++) {
+        const struct lockstep_range range = range_of(&scan);
+        const struct pair *pair;
+        OK(layers_next(w.layers, 0, &range, &pair));
+        expect_pair(pair, tree_next(w.model[0], &range));
+
+        keep_bytes(&scan.last, pair_key(pair));
+        change(0, scan.reverse ? KEYS - 1 - step : step, true);
+        end_call();
+    }
+    ck_assert_uint_eq(table_seeks, TABLES);
+}
+
+static void count_from_each_key(unsigned key_count)
+{
+    for (unsigned number = 0; number < key_count; number++) {
+        uint64_t count;
+        const int rc = layers_count(w.layers, 0, &(struct lockstep_range){.from = key_of(number)}, &count);
+        if (rc != 0 || count != key_count - number) ck_abort_msg("wrong count from key %u", number);
+    }
+}
+
+TEST(the_block_caches_of_all_tables_together_take_an_eighth_of_the_memtable_size)
+{
+    enum { TABLES = 3, COUNT = 24000, SHARE_BYTES = 32 << 10 };
+    layers_size_caches(w.layers, 8 * SHARE_BYTES);
+    for (unsigned table = 0; table < TABLES; table++) flush_keys(table, COUNT, TABLES, true);
+
+    const int64_t before_bytes = heap_bytes;
+    count_from_each_key(COUNT);
+    ck_assert_int_le(heap_bytes - before_bytes, SHARE_BYTES);
+    ck_assert_int_gt(heap_bytes - before_bytes, SHARE_BYTES / 4);
+}
+
+TEST_LOOP(a_block_cache_that_gets_no_memory_leaves_no_error_behind, 1, 3)
+{
+    flush_keys(0, KEYS, 1, true);
+
+    errno = 0;
+    heap_countdown = (unsigned)_i;
+    count_from_each_key(KEYS);
+    const int error = errno;
+
+    ck_assert_uint_eq(heap_countdown, 0);
+    ck_assert_int_eq(error, 0);
 }
 
 TEST_LOOP(a_stray_write_into_the_memtable_is_not_flushed_unnoticed, 0, 8)

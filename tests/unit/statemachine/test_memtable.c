@@ -382,17 +382,62 @@ TEST(a_long_scan_moves_its_hashed_keys_into_the_trees)
     ck_assert_uint_eq(keys_in_trees(), 100);
 }
 
-TEST(gaps_beyond_their_memory_limit_replace_others)
+TEST(more_families_than_the_list_holds_leave_it_short_and_their_keys_are_still_found)
 {
+    char family[16];
+    for (unsigned i = 0; i <= SCANNED_FAMILIES_MAX; i++) {
+        snprintf(family, sizeof family, "user%02u", i);
+        ck_assert_uint_eq(count_keys((struct lockstep_range){.prefix = lockstep_text(family)}), 0);
+        if (i < SCANNED_FAMILIES_MAX) put_rows(family, 1);
+    }
+    ck_assert_uint_eq(layers->active->scanned.family_count, 0);
+
+    const struct pair *pair;
+    ck_assert_int_eq(layers_get(layers, 0, lockstep_text("user07/0"), &pair), 0);
+    ck_assert_ptr_nonnull(pair);
+}
+
+TEST_LOOP(keys_that_a_scan_deletes_become_a_gap_only_if_they_leave_tombstones, 0, 3)
+{
+    enum { ONLY_ACTIVE, SEALED, SEALED_AND_OVERWRITTEN, COUNT = 8 };
+    const struct lockstep_range range = {.prefix = lockstep_text("cart/")};
+    ck_assert_uint_eq(count_keys(range), 0);
+
+    put_rows("cart", COUNT);
+    if (_i != ONLY_ACTIVE) seal();
+    if (_i == SEALED_AND_OVERWRITTEN) put_rows("cart", COUNT);
+
+    for (unsigned i = 0; i <= COUNT; i++) {
+        const struct pair *pair;
+        ck_assert_int_eq(layers_next(layers, 0, &range, &pair), 0);
+        if (i < COUNT) ck_assert_int_eq(try_change(REMOVE, pair_key(pair), 0), 0);
+    }
+    ck_assert_int_eq(gaps_bytes(&layers->gaps) > 0, _i != ONLY_ACTIVE);
+}
+
+TEST_LOOP(a_gap_that_gets_no_memory_leaves_no_error_behind, 1, 3)
+{
+    errno = 0;
+    heap_countdown = (unsigned)_i;
+    gaps_add(&layers->gaps, (struct gap){{(const uint8_t *)"a", 1, 0}, {(const uint8_t *)"b", 1, 0}});
+    const int error = errno;
+
+    ck_assert_uint_eq(heap_countdown, 0);
+    ck_assert_int_eq(error, 0);
+}
+
+TEST(gaps_beyond_an_eighth_of_the_memtable_size_replace_others)
+{
+    layers_size_caches(layers, 8 * MIB);
     static uint8_t low[LOCKSTEP_STATE_KEY_BYTES_MAX];
     const struct gap gap = {{low, sizeof low - 1, 0}, {low, sizeof low, 0}};
 
-    for (uint32_t number = 0; number < GAPS_BYTES_MAX / sizeof low; number++) {
+    for (uint32_t number = 0; number < MIB / sizeof low; number++) {
         memcpy(low, &number, sizeof number);
         gaps_add(&layers->gaps, gap);
     }
-    ck_assert_uint_le(gaps_bytes(&layers->gaps), GAPS_BYTES_MAX);
-    ck_assert_uint_gt(gaps_bytes(&layers->gaps), GAPS_BYTES_MAX / 2);
+    ck_assert_uint_le(gaps_bytes(&layers->gaps), MIB);
+    ck_assert_uint_gt(gaps_bytes(&layers->gaps), MIB / 2);
 }
 
 TEST(a_hash_table_begins_with_the_size_of_its_predecessor)
