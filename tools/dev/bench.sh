@@ -2,7 +2,7 @@
 # ./dev bench: builds with optimisation, and runs a benchmark of tests/bench, or of an extension's tests/bench.
 
 # The groups of packages that a benchmark needs beyond those of the tests.
-declare -A bench_packages=([features]="rclone node" [migration]="typescript node" [queries]="typescript node")
+declare -A bench_packages=([features]="rclone node h2" [migration]="typescript node" [queries]="typescript node")
 
 bench() {
     export PYTHONDONTWRITEBYTECODE=1
