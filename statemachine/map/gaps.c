@@ -62,7 +62,7 @@ static void gaps_store(struct gaps *gaps, struct gap gap, enum gap_anchor anchor
 {
     if (lsm_key_compare(gap.low, gap.high) >= 0) return;
 
-    const int saved_errno = errno;
+    const volatile int saved_errno = errno; /* Clang assumes that malloc() leaves errno alone */
     struct pair *pair = tree_allocate_pair(gaps->tree, 1 + (size_t)gap.low.bytes, 2 + (size_t)gap.high.bytes);
     errno = saved_errno;
     if (pair == nullptr) return;
@@ -106,7 +106,7 @@ bool gaps_find(const struct gaps *gaps, struct lsm_key bound, struct gap *ret)
 
 void gaps_add(struct gaps *gaps, struct gap gap)
 {
-    const int saved_errno = errno;
+    const volatile int saved_errno = errno; /* Clang assumes that malloc() leaves errno alone */
     if (gaps->tree == nullptr) gaps->tree = tree_open();
     errno = saved_errno;
     if (gaps->tree == nullptr) return;

@@ -401,7 +401,7 @@ void sstable_limit_cache(struct sstable *table, uint64_t bytes_max)
 /* Zeroed memory, or NULL. The runner would take errno ENOMEM for a fault of the state machine. */
 static void *reader_allocate_for_cache(size_t bytes)
 {
-    const int saved_errno = errno;
+    const volatile int saved_errno = errno; /* Clang assumes that calloc() leaves errno alone */
     void *memory = calloc(1, bytes);
     errno = saved_errno;
     return memory;
