@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The lifecycle of a machine, with real processes. The author of examples/bank/bank.c ships a second version;
-faulty.c breaks in every way that docs/upgrades-and-faults.md names."""
+faulty.c breaks in every way that docs/faults.md names."""
 
 import contextlib
 import hashlib
