@@ -50,8 +50,8 @@ enum {
     FORMAT(ENTRY, 700, 200),          /* proto/log/entry.h */
     FORMAT(CONFIGURATION, 700, 600),  /* storage/configuration.c */
     FORMAT(BOOTSTRAP, 200, 200),      /* storage/directory/identity.c */
-    FORMAT(SNAPSHOT_STATE, 400, 400), /* statemachine/runner/snapshot.c */
-    FORMAT(SESSIONS, 700, 600),       /* statemachine/runner/session_state.c, statemachine/runner/keys.c */
+    FORMAT(SNAPSHOT_STATE, 400, 400), /* statemachine/runner/snapshots/snapshot.c */
+    FORMAT(SESSIONS, 700, 600), /* statemachine/runner/sessions/session_state.c, statemachine/runner/sessions/keys.c */
 
     /* Between running processes. PEER_HEADER also covers the fields and the body of its message. */
     FORMAT(PEER_HEADER, 200, 200),  /* proto/peer/header.h, transport/peer_message.h */

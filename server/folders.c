@@ -23,7 +23,7 @@
 #include "base/text.h"
 #include "base/volume.h"
 #include "lockstep/errors.h"
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/loader/plugin.h"
 
 /* The name of a user, or the number if there is no name. The result is overwritten by the next call. */
 static const char *user_name(uid_t id)

@@ -19,7 +19,7 @@
 enum {
     MIB = 1 << 20,
     PROCESSES_BYTES = 32 * MIB,      /* code, stacks, tables, a storage transaction, and snapshot compression */
-    MACHINE_QUEUES_BYTES = 65 * MIB, /* statemachine/runner/channel.c */
+    MACHINE_QUEUES_BYTES = 65 * MIB, /* statemachine/runner/channel/channel.c */
     READ_QUEUES = 3,                 /* node/requests/reads.c */
     PEER_BYTES = 24 * MIB,       /* 8 MiB each: the send queue, the receive buffer, and the kernel's socket buffers */
     CONNECTION_BYTES = 32 << 10, /* outside the client pool; mostly the TLS state */

@@ -7,7 +7,7 @@
 #include <sys/types.h>
 
 #include "server/diagnostics.h"
-#include "statemachine/runner/channel.h"
+#include "statemachine/runner/channel/channel.h"
 
 struct oom_guard;
 

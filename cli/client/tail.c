@@ -16,7 +16,7 @@
 #include "cli/client/follow.h"
 #include "cli/common/entity_text.h"
 #include "server/api/http/json_process.h"
-#include "statemachine/runner/keys.h"
+#include "statemachine/runner/sessions/keys.h"
 
 enum { RESULTS = FOLLOW_FLAGS };
 static const struct cli_flag flags[] = {

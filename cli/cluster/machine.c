@@ -25,9 +25,9 @@
 #include "cli/shards/group_client.h"
 #include "clients/c/call.h"
 #include "server/build.h"
-#include "statemachine/runner/backtrace.h"
-#include "statemachine/runner/confinement.h"
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/faults/backtrace.h"
+#include "statemachine/runner/loader/confinement.h"
+#include "statemachine/runner/loader/plugin.h"
 
 #define ACTION(name) LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_##name
 #define MS_NS        UINT64_C(1000000)

@@ -5,7 +5,7 @@
 #define LOCKSTEP_CLI_CLUSTER_UPGRADE_CHECK_H
 
 #include "cli/common/admin.h"
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/loader/plugin.h"
 
 /* Whether the plugin has an error that the active version lacks, which is then named on standard error. The previous
  * version always passes, so that a rollback is never delayed.

@@ -25,7 +25,7 @@
 #include "cli/kit/plugin_argument.h"
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
-#include "statemachine/runner/elf_file.h"
+#include "statemachine/runner/loader/elf_file.h"
 
 static Output__Backup *output_backup(const char *file, const struct backup_summary *s)
 {

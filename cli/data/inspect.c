@@ -10,7 +10,7 @@
 
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
-#include "statemachine/runner/keys.h"
+#include "statemachine/runner/sessions/keys.h"
 #include "storage/snapshot/file.h"
 
 enum { INSPECT_VERIFY, INSPECT_JOURNAL, INSPECT_FROM, INSPECT_TO, INSPECT_COMMANDS };

@@ -17,9 +17,9 @@
 #include "cli/kit/embedded.h"
 #include "cli/local/local_cluster.h"
 #include "cli/common/output.h"
-#include "statemachine/runner/confinement.h"
-#include "statemachine/runner/elf_file.h"
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/loader/confinement.h"
+#include "statemachine/runner/loader/elf_file.h"
+#include "statemachine/runner/loader/plugin.h"
 
 enum { FLAG_NATIVE, FLAG_OUT, FLAG_FLAGS };
 enum { SOURCES_MAX = 256, PATH_BYTES = PATH_MAX + 64, SCRIPT_ARGUMENTS = 5 };

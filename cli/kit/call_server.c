@@ -9,7 +9,7 @@
 #include <stdlib.h>
 
 #include "lockstep/state.h"
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/loader/plugin.h"
 
 enum { FIELDS_MAX = 8, NS_PER_MS = 1000000, NUMBER_BYTES = 24 };
 

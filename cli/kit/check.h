@@ -4,7 +4,7 @@
 #define LOCKSTEP_CLI_KIT_CHECK_H
 
 #include "cli/kit/plugin_argument.h"
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/loader/plugin.h"
 
 #define LINT_ALLOW_HELP "do not report these symbols; * matches any text, as in 'getenv,sqlite3*'"
 

@@ -25,8 +25,8 @@
 #include "cli/local/machine_output.h"
 #include "cli/local/reload.h"
 #include "cli/common/output.h"
-#include "statemachine/runner/confinement.h"
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/loader/confinement.h"
+#include "statemachine/runner/loader/plugin.h"
 #include "storage/directory/version_file.h"
 
 enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_SHARDS_MAX = 16 };

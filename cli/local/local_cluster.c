@@ -32,7 +32,7 @@
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "proto/tls/certificate.h"
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/loader/plugin.h"
 
 enum { PORT_DEFAULT = 7401, PORT_ANY_FIRST = 10000, PORT_ANY_LAST = 14500, NODES_DEFAULT = 3 };
 enum { EXIT_CANNOT_EXEC = 127 }; /* as in the shell */

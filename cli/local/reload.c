@@ -24,9 +24,9 @@
 #include "base/text.h"
 #include "cli/common/output.h"
 #include "cli/local/inputs.h"
-#include "statemachine/runner/confinement.h"
-#include "statemachine/runner/elf_file.h"
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/loader/confinement.h"
+#include "statemachine/runner/loader/elf_file.h"
+#include "statemachine/runner/loader/plugin.h"
 
 #define SETTLE_NS (RELOAD_POLL_MS * UINT64_C(1000000) / 2) /* without a change: editors save in several steps */
 #define RETRY_NS  UINT64_C(1000000000)                     /* after an upgrade that has found no leader */

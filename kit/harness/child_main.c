@@ -26,10 +26,10 @@
 #include "base/random.h"
 #include "kit/harness/child_process.h"
 #include "server/processes.h"
-#include "statemachine/runner/confinement.h"
-#include "statemachine/runner/crash.h"
-#include "statemachine/runner/disk_reads.h"
-#include "statemachine/runner/reader_process.h"
+#include "statemachine/runner/loader/confinement.h"
+#include "statemachine/runner/faults/crash.h"
+#include "statemachine/runner/queries/disk_reads.h"
+#include "statemachine/runner/queries/reader_process.h"
 
 #define CHILD_MEMORY_BYTES (2ull << 30)
 

@@ -26,9 +26,9 @@
 #include "base/text.h"
 #include "kit/harness/debugger.h"
 #include "lockstep/errors.h"
-#include "statemachine/runner/crash.h"
-#include "statemachine/runner/elf_file.h"
-#include "statemachine/runner/step.h"
+#include "statemachine/runner/faults/crash.h"
+#include "statemachine/runner/loader/elf_file.h"
+#include "statemachine/runner/queries/step.h"
 
 #define CALL_TIMEOUT_NS_DEFAULT LOCKSTEP_SECONDS(5)  /* a longer call makes a node unready */
 #define CALL_TIMEOUT_NS_START   LOCKSTEP_SECONDS(10) /* added while the state machine starts */

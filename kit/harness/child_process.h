@@ -20,10 +20,10 @@
 #include "server/api/http/json_process.h"
 #include "statemachine/records/address.h"
 #include "statemachine/records/notation.h"
-#include "statemachine/runner/backtrace.h"
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/faults/backtrace.h"
+#include "statemachine/runner/loader/plugin.h"
 #include "statemachine/runner/runner.h"
-#include "statemachine/runner/service_table.h"
+#include "statemachine/runner/loader/service_table.h"
 
 /* --- the state machine under test --- */
 

@@ -8,7 +8,7 @@
 #include "base/assert.h"
 #include "base/slice.h"
 #include "base/text.h"
-#include "statemachine/runner/step.h"
+#include "statemachine/runner/queries/step.h"
 
 /* A method's last name counts too, so that a line of a test script is rejected instead of being sent as plain bytes. */
 static const struct lockstep_method *call_line_find_method(const struct lockstep_service *service, struct slice name)

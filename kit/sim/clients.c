@@ -22,7 +22,7 @@
 #include "kit/sim/linearizable.h"
 #include "kit/sim/workload.h"
 #include "kit/sim/world.h"
-#include "statemachine/runner/step.h"
+#include "statemachine/runner/queries/step.h"
 
 /* A client is between operations, is waiting for a node, has an answer on its way, or is pausing before a retry. */
 enum { CLIENT_IDLE = 1, CLIENT_WAITS, CLIENT_RECEIVES, CLIENT_BACKS_OFF };

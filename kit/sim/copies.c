@@ -11,7 +11,7 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
-#include "statemachine/runner/elf_file.h"
+#include "statemachine/runner/loader/elf_file.h"
 
 enum { SEGMENTS_MAX = 8 };
 

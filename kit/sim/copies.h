@@ -15,7 +15,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/loader/plugin.h"
 
 struct copies;
 

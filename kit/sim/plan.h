@@ -10,7 +10,7 @@
 
 #include "base/random.h"
 #include "server/node/node_env.h"
-#include "statemachine/runner/sessions.h"
+#include "statemachine/runner/sessions/sessions.h"
 #include "storage/configuration.h"
 #include "kit/sim/host/sim_host.h"
 

@@ -10,7 +10,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "statemachine/runner/step.h"
+#include "statemachine/runner/queries/step.h"
 #include "kit/sim/world.h"
 
 #define FOLLOW_PATH "/sim.S/Follow"

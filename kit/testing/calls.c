@@ -9,7 +9,7 @@
 
 #include "proto/grpc/grpc.h"
 #include "statemachine/runtime/managed/managed.h"
-#include "statemachine/runner/step.h"
+#include "statemachine/runner/queries/step.h"
 
 enum { CALL_JSON_BYTES_MAX = 64 << 20, CALL_HEX_BYTES_MAX = 256 };
 

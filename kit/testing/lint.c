@@ -12,7 +12,7 @@
 #include <fnmatch.h>
 
 #include "base/text.h"
-#include "statemachine/runner/elf_file.h"
+#include "statemachine/runner/loader/elf_file.h"
 
 enum hazard {
     HAZARD_CLOCK,

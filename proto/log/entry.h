@@ -12,7 +12,7 @@
  *    0 bytes u32 (of the payload)  4 kind u16  6 client_bytes u8  7 shared_key_bytes u8  8 session u64  16 seq u64
  *   24 zero u64
  * client_bytes includes the name's final zero. It is 0 for a command without a name. shared_key_bytes is 0 or 16. Only
- * an entry of version 700 has shared ids, which statemachine/runner/key_id.h describes.
+ * an entry of version 700 has shared ids, which statemachine/runner/sessions/key_id.h describes.
  * A command without a session may still have a seq, by which a forwarding follower recognises the command.
  *
  * A header is copied, checked, and only the copy is used. Nothing after a failed check is parsed.

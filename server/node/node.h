@@ -25,9 +25,9 @@
 #include "server/node/node_env.h"
 #include "server/node/common/problem_text.h"
 #include "server/node/common/problems.h"
-#include "statemachine/runner/confinement.h"
+#include "statemachine/runner/loader/confinement.h"
 #include "server/watch/topics.h"
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/loader/plugin.h"
 #include "statemachine/runner/runner.h"
 #include "storage/backup/fetch.h"
 #include "storage/directory/identity.h"
@@ -217,7 +217,7 @@ struct node_owner {
      * (the state machine answers no queries). */
     void (*queried)(void *context, uint64_t tag, const struct reply *answer);
 
-    /* A partial answer to a query that runs in steps (H15, statemachine/runner/step.h). The chunk is valid only if
+    /* A partial answer to a query that runs in steps (H15, statemachine/runner/queries/step.h). The chunk is valid only if
      * `queried` follows without an error. May be NULL. */
     void (*query_chunk)(void *context, uint64_t tag, const struct reply *answer);
 

@@ -7,7 +7,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "statemachine/runner/backtrace.h"
+#include "statemachine/runner/faults/backtrace.h"
 #include "statemachine/runner/runner.h"
 
 /* The threads of a node. All but NODE_LOOP run node_work(); the simulator runs them one after the other. NODE_MACHINE

@@ -5,7 +5,7 @@
 #ifndef LOCKSTEP_SERVER_WATCH_HISTORY_H
 #define LOCKSTEP_SERVER_WATCH_HISTORY_H
 
-#include "statemachine/runner/channel.h"
+#include "statemachine/runner/channel/channel.h"
 
 struct history;
 

@@ -25,11 +25,11 @@
 #include "base/slice.h"
 #include "lockstep/errors.h"
 #include "statemachine/comparison/comparison.h"
-#include "statemachine/runner/query_queue.h"
+#include "statemachine/runner/queries/query_queue.h"
 #include "statemachine/runner/runner.h"
-#include "statemachine/runner/snapshot_fork.h"
-#include "statemachine/runner/spool.h"
-#include "statemachine/runner/step.h"
+#include "statemachine/runner/snapshots/snapshot_fork.h"
+#include "statemachine/runner/snapshots/spool.h"
+#include "statemachine/runner/queries/step.h"
 
 enum {
     HASH_EVERY = 1024,          /* hashes are published at each index that is a multiple of this */

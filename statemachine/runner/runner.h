@@ -10,7 +10,7 @@
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_RUNNER_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_RUNNER_H
 
-#include "statemachine/runner/channel.h"
+#include "statemachine/runner/channel/channel.h"
 
 struct runner;
 

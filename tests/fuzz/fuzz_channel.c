@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "statemachine/runner/channel.h"
+#include "statemachine/runner/channel/channel.h"
 #include "tests/fuzz/input.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);

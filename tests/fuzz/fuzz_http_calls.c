@@ -9,7 +9,7 @@
 
 #include "server/api/http/http.h"
 #include "server/api/http/resource.h"
-#include "statemachine/runner/step.h"
+#include "statemachine/runner/queries/step.h"
 #include "tests/unit/server/api/rig.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);

@@ -2,7 +2,7 @@
 /* fuzz_service_table.c - reads the table of a service (service_table_read), searches descriptors, and validates requests. The input is
  * taken as a table, as a set of descriptors, and as a message of each set; then it corrupts the table of the test machine. A table that is accepted
  * must keep the promises of service_table.h. */
-#include "statemachine/runner/service_table.h"
+#include "statemachine/runner/loader/service_table.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -2,7 +2,7 @@
 /* fuzz_sessions.c - writes a table of sessions and keys, and reads it back (sessions_read). The first half of the input drives the
  * table, which must survive the round trip unchanged. The second half corrupts the written bytes; reading them must
  * then fail or give a working table. The packed form of the bytes goes through the same steps. */
-#include "statemachine/runner/sessions.h"
+#include "statemachine/runner/sessions/sessions.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -10,7 +10,7 @@
 #include "base/assert.h"
 #include "base/formats.h"
 #include "base/buffer.h"
-#include "statemachine/runner/session_packing.h"
+#include "statemachine/runner/sessions/session_packing.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

@@ -5,7 +5,7 @@
 
 #include <stdlib.h>
 
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/loader/plugin.h"
 
 /* plugin_read(), then plugin_load(). */
 static inline int load_plugin(const char *path, const char *name, struct plugin *ret, char *why, size_t why_capacity)

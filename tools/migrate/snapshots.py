@@ -2,7 +2,7 @@
 """Extracts a state machine's own bytes from a snapshot file.
 
 These parts of the layout are the same in every format since storage format 2. storage/snapshot/file.h and
-statemachine/runner/snapshot.c describe them."""
+statemachine/runner/snapshots/snapshot.c describe them."""
 
 import dataclasses
 import pathlib

@@ -20,8 +20,8 @@
 #include <sys/param.h>
 
 #include "server/api/calls/calls.h"
-#include "statemachine/runner/channel.h"
-#include "statemachine/runner/key_id.h"
+#include "statemachine/runner/channel/channel.h"
+#include "statemachine/runner/sessions/key_id.h"
 
 #define SUSPECT_NS (60000 * (uint64_t)API_MS)
 

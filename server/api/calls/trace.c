@@ -10,7 +10,7 @@
 
 #include "base/text.h"
 #include "server/api/calls/calls.h"
-#include "statemachine/runner/profile.h"
+#include "statemachine/runner/channel/profile.h"
 
 enum { TRACE_LINES_PER_SECOND_MAX = 20 };
 

@@ -29,7 +29,7 @@
 #include "server/api/grpc/handlers.h"
 #include "server/api/grpc/status_details.h"
 #include "statemachine/rejection.h"
-#include "statemachine/runner/step.h"
+#include "statemachine/runner/queries/step.h"
 
 enum {
     SERVICE_CALL_STALENESS_MS = 2000,

@@ -16,7 +16,7 @@
 
 #include "base/text.h"
 #include "server/api/grpc/handlers.h"
-#include "statemachine/runner/prefix_filter.h"
+#include "statemachine/runner/queries/prefix_filter.h"
 
 enum {
     WATCH_EVENTS_MAX = 256,                         /* in a response */

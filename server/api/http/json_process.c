@@ -29,7 +29,7 @@
 #include "base/buffer.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
-#include "statemachine/runner/confinement.h"
+#include "statemachine/runner/loader/confinement.h"
 
 #define JSON_PROCESS_FLAG "--json-process"
 

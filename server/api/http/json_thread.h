@@ -9,7 +9,7 @@
 
 #include "base/buffer.h"
 #include "proto/transcode.h"
-#include "statemachine/runner/service_table.h"
+#include "statemachine/runner/loader/service_table.h"
 
 struct api;
 struct json_client;

@@ -19,7 +19,7 @@
 #include <sys/param.h>
 
 #include "server/api/port/port.h"
-#include "statemachine/runner/channel.h"
+#include "statemachine/runner/channel/channel.h"
 
 enum {
     QUOTA_QUANTUM_NS = 250000, /* the credit that a client receives in each round */

@@ -2,7 +2,7 @@
 /* children.h - the child processes, each of which runs one instance of the state machine.
  * Thread: loop, unless a comment names another thread.
  *
- * The "board" is the status area in the memory that the node shares with a child (statemachine/runner/channel.h). The
+ * The "board" is the status area in the memory that the node shares with a child (statemachine/runner/channel/channel.h). The
  * child can overwrite the board, so the board is untrusted. */
 #ifndef LOCKSTEP_SERVER_NODE_APPLY_CHILDREN_H
 #define LOCKSTEP_SERVER_NODE_APPLY_CHILDREN_H

@@ -3,7 +3,7 @@
 #ifndef LOCKSTEP_SERVER_NODE_HEALTH_PROFILE_H
 #define LOCKSTEP_SERVER_NODE_HEALTH_PROFILE_H
 
-#include "statemachine/runner/profile.h"
+#include "statemachine/runner/channel/profile.h"
 #include "storage/configuration.h"
 #include "storage/directory/identity.h"
 

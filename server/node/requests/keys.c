@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* keys.c - the node's part of idempotency keys: the time that clients date them by, and their alerts.
- * The keys themselves are in statemachine/runner/keys.c. Thread: loop. Owns: nothing. */
+ * The keys themselves are in statemachine/runner/sessions/keys.c. Thread: loop. Owns: nothing. */
 #include <stdio.h>
 #include <sys/param.h>
 

@@ -22,7 +22,7 @@
 #include <sys/xattr.h>
 #include <unistd.h>
 
-#include "statemachine/runner/confinement.h"
+#include "statemachine/runner/loader/confinement.h"
 #include "tests/support/unit.h"
 
 static char folder[64], key[80];

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_keys.c - idempotency keys, through the sessions that own them (E11). */
-#include "statemachine/runner/sessions.h"
+#include "statemachine/runner/sessions/sessions.h"
 
 #include "tests/support/unit.h"
 
@@ -13,7 +13,7 @@
 #include "base/formats.h"
 #include "base/random.h"
 #include "lockstep/errors.h"
-#include "statemachine/runner/session_packing.h"
+#include "statemachine/runner/sessions/session_packing.h"
 
 #define SECOND UINT64_C(1000000000)
 #define HOUR   (3600 * SECOND)

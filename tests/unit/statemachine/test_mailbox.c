@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_mailbox.c - records arrive once, whole and in order; a full mailbox refuses; a producer is woken; garbage is noticed (H13). */
-#include "statemachine/runner/mailbox.h"
+#include "statemachine/runner/channel/mailbox.h"
 
 #include "tests/support/unit.h"
 

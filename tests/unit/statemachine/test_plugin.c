@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_plugin.c - plugins are found, loaded and checked; every refusal names the file and the reason.
  * Argument: the folder of the fixtures. */
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/loader/plugin.h"
 
 #include "tests/support/unit.h"
 
@@ -11,7 +11,7 @@
 #include <unistd.h>
 
 #include "lockstep/errors.h"
-#include "statemachine/runner/elf_file.h"
+#include "statemachine/runner/loader/elf_file.h"
 #include "tests/support/load.h"
 
 static const char *fixtures;

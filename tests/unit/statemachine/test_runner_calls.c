@@ -3,7 +3,7 @@
 #include <stdlib.h>
 
 #include "lockstep/wire.h"
-#include "statemachine/runner/step.h"
+#include "statemachine/runner/queries/step.h"
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
 

@@ -16,8 +16,8 @@
 #include "base/clock.h"
 #include "proto/api/pb.h"
 #include "statemachine/runner/internal.h"
-#include "statemachine/runner/reader_process.h"
-#include "statemachine/runner/shared_mappings.h"
+#include "statemachine/runner/queries/reader_process.h"
+#include "statemachine/runner/snapshots/shared_mappings.h"
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
 

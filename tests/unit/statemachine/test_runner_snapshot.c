@@ -15,7 +15,7 @@
 
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
-#include "statemachine/runner/spool.h"
+#include "statemachine/runner/snapshots/spool.h"
 
 static struct runner_rig rig;
 
@@ -609,7 +609,7 @@ TEST(corrupt_foreign_and_newer_snapshots_are_refused) /* N4 */
         ck_assert_msg(!restore(&second), "byte %zu of %zu", at, first.count);
     }
     second = first;
-    second.at[8]++; /* the version; runner/snapshot.c describes the head */
+    second.at[8]++; /* the version; runner/snapshots/snapshot.c describes the head */
     uint32_t crc = crc32c(second.at + 8, 160);
     memcpy(second.at + 4, &crc, sizeof crc);
     restore(&second);

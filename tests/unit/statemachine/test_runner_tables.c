@@ -14,9 +14,9 @@
 #include <unistd.h>
 
 #include "base/crc32c.h"
-#include "statemachine/runner/confinement.h"
-#include "statemachine/runner/crash.h"
-#include "statemachine/runner/reader_process.h"
+#include "statemachine/runner/loader/confinement.h"
+#include "statemachine/runner/faults/crash.h"
+#include "statemachine/runner/queries/reader_process.h"
 #include "statemachine/runtime/managed/managed.h"
 
 enum { MEMTABLE_BYTES = 1000 };

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_session_buckets.c - H12: a client cannot choose ids or groups of seqs that share a bucket. No result shows the buckets. */
-#include "statemachine/runner/sessions_internal.h"
+#include "statemachine/runner/sessions/sessions_internal.h"
 #include "tests/support/unit.h"
 
 enum { CHOSEN = 64 };

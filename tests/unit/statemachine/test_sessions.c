@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_sessions.c - applied once, answered from the table; windows, expiry by log time, limits, the state as bytes
  * (E10, E1 to E6; Raft thesis 6.3). */
-#include "statemachine/runner/sessions.h"
+#include "statemachine/runner/sessions/sessions.h"
 
 #include "tests/support/unit.h"
 

@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "server/api/http/http.h"
-#include "statemachine/runner/step.h"
+#include "statemachine/runner/queries/step.h"
 #include "tests/unit/server/api/rig.h"
 
 #define COUNTER "/test.v1.Counter/"

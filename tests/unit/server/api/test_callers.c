@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "server/api/http/http.h"
-#include "statemachine/runner/key_id.h"
+#include "statemachine/runner/sessions/key_id.h"
 #include "tests/support/certificates.h"
 #include "tests/unit/server/api/rig.h"
 

@@ -5,7 +5,7 @@
 #include "base/text.h"
 #include "proto/descriptors.h"
 #include "server/api/http/http.h"
-#include "statemachine/runner/step.h"
+#include "statemachine/runner/queries/step.h"
 #include "tests/unit/server/api/rig.h"
 
 #define COUNTER "/test.v1.Counter/"

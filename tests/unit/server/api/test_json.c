@@ -10,7 +10,7 @@
 
 #include "server/api/http/http.h"
 #include "server/api/http/json_process.h"
-#include "statemachine/runner/step.h"
+#include "statemachine/runner/queries/step.h"
 #include "tests/support/clock.h"
 #include "tests/unit/server/api/rig.h"
 

@@ -4,8 +4,8 @@
 
 #include "proto/api/pb.h"
 #include "server/api/port/port.h"
-#include "statemachine/runner/channel.h"
-#include "statemachine/runner/service_table.h"
+#include "statemachine/runner/channel/channel.h"
+#include "statemachine/runner/loader/service_table.h"
 #include "tests/support/clock.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/api/rig.h"

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "statemachine/runner/plugin.h"
+#include "statemachine/runner/loader/plugin.h"
 #include "tests/support/unit.h"
 
 static char folder[] = "/tmp/lockstep-sandbox-XXXXXX";
