@@ -195,7 +195,7 @@ if cc.get_id() == 'gcc' and get_option('b_sanitize') == 'none'
   endif
 endif
 
-# The binary loads this module on the first JSON call (proto/transcode.h), from its own directory or the installed one.
+# The binary loads this module on the first JSON call (proto/transcode/transcode.h), from its own directory or the installed one.
 transcode_module = shared_module(
   'lockstep-transcode',
   name_prefix: '',

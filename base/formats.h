@@ -56,7 +56,7 @@ enum {
     /* Between running processes. PEER_HEADER also covers the fields and the body of its message. */
     FORMAT(PEER_HEADER, 200, 200),  /* proto/peer/header.h, transport/peer_message.h */
     FORMAT(LOCAL_PACKET, 200, 200), /* proto/peer/local_packet.h */
-    FORMAT(RING_SEGMENT, 200, 200), /* proto/log/ring_segment.h */
+    FORMAT(RING_SEGMENT, 200, 200), /* storage/shared_ring/ring_segment.h */
 };
 #undef FORMAT
 

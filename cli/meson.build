@@ -49,6 +49,17 @@ lib_output_pb = static_library(
   override_options: tool_code,
 )
 
+# The tests make their certificates with this library.
+dep_authority = declare_dependency(
+  dependencies: dep_proto,
+  link_with: static_library(
+    'authority',
+    'authority/certificate_make.c',
+    dependencies: dep_proto,
+    override_options: tool_code,
+  ),
+)
+
 # All but main.c is a library, so that the tests can link it.
 lib_cli = static_library(
   'cli',
@@ -123,7 +134,7 @@ lib_cli = static_library(
   'help/manual.c',
   extension_command_sources,
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
-  dependencies: [dep_server, dep_client, dep_shards, dep_kit, extension_command_dependencies],
+  dependencies: [dep_authority, dep_server, dep_client, dep_shards, dep_kit, extension_command_dependencies],
   include_directories: inc,
   c_pch: get_option('unity') == 'on' ? 'pch/commands.h' : [],
   override_options: tool_code + separate_objects, # each command's file has its own `flags` and enumerators
@@ -133,7 +144,7 @@ dep_cli = declare_dependency(
   include_directories: inc,
   link_with: [lib_cli, lib_output_pb],
   sources: output_headers,
-  dependencies: [dep_server, dep_client, dep_shards, dep_kit],
+  dependencies: [dep_authority, dep_server, dep_client, dep_shards, dep_kit],
 )
 
 install_data(

@@ -6,7 +6,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "proto/local_users.h"
+#include "base/users/local_users.h"
 #include "proto/tls/tls.h"
 #include "server/node/node.h"
 #include "storage/backup/restore.h"

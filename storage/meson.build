@@ -1,4 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
+# This is a library of its own, so that the client library can read a ring without LMDB.
+dep_shared_ring = declare_dependency(
+  dependencies: dep_proto,
+  link_with: static_library(
+    'shared_ring',
+    'shared_ring/ring_reader.c',
+    'shared_ring/ring_segment.c',
+    dependencies: dep_proto,
+    include_directories: inc,
+  ),
+)
+
 lib_storage = static_library(
   'storage',
   'backup/archive.c',
@@ -49,11 +61,11 @@ lib_storage = static_library(
   'storage.c',
   'log/table.c',
   'directory/version_file.c',
-  dependencies: [dep_proto, dep_lmdb, dep_zstd, dep_crypto, dep_xxhash.partial_dependency(compile_args: true)],
+  dependencies: [dep_shared_ring, dep_lmdb, dep_zstd, dep_crypto, dep_xxhash.partial_dependency(compile_args: true)],
   include_directories: inc,
 )
 dep_storage = declare_dependency(
   include_directories: inc,
   link_with: lib_storage,
-  dependencies: [dep_proto, dep_lmdb, dep_zstd, dep_crypto],
+  dependencies: [dep_shared_ring, dep_lmdb, dep_zstd, dep_crypto],
 )

@@ -61,9 +61,10 @@ BELOW_KIT = [
     "server/",
     "clients/c/",
 ]
-BELOW_CLI = BELOW_KIT + ["kit/harness/", "kit/testing/", "kit/replay/"]
-# Outside cli/, only these tests of the command line and its load generator may include cli/.
-CLI_TESTS = ("tests/unit/cli/", "tests/system/demo/", "tests/system/in_flight.c")
+BELOW_CLI = BELOW_KIT + ["kit/harness/", "kit/testing/", "kit/replay/", "cli/authority/"]
+# Outside cli/, only these tests of the command line and its load generator may include cli/. The other
+# tests get their certificates from the certificate authority through one helper.
+CLI_TESTS = ("tests/unit/cli/", "tests/system/demo/", "tests/system/in_flight.c", "tests/support/certificates.h")
 # `lockstep machine build` compiles these like an example, so they see only the installed headers.
 USER_PROJECTS = ("tests/bench/catalog.c",)
 
@@ -85,8 +86,9 @@ FOLDERS = {
     "base": ["lockstep/"],
     "raft": ["base/"],
     "proto": ["base/"],
-    "storage": ["base/", "proto/log/entry.h", "proto/log/ring_segment.h"],
-    "transport": ["base/", "proto/", "raft/message.h", "storage/log/ring.h", "storage/log/log.h"],
+    "storage": ["base/", "proto/log/entry.h"],
+    "storage/shared_ring": ["base/", "proto/log/entry.h"],
+    "transport": ["base/", "proto/", "raft/message.h", "storage/log/ring.h", "storage/log/log.h", "storage/shared_ring/"],
     "statemachine/machines": ["lockstep/", "base/encoding.h"],
     "statemachine/map": [
         "statemachine/host_map.h",
@@ -196,13 +198,14 @@ FOLDERS = {
         for height, layer in enumerate(API_LAYERS)
     },
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
-    "clients/c": ["lockstep/", "base/", "proto/"],
+    "clients/c": ["lockstep/", "base/", "proto/", "storage/shared_ring/"],
     "server/shards": ["lockstep/", "base/", "proto/", "statemachine/records/", "clients/c/"],
     "kit/harness": BELOW_KIT,
     "kit/testing": BELOW_KIT + ["kit/harness/"],
     "kit/replay": BELOW_KIT + ["kit/harness/"],
     "kit/sim/host": BELOW_KIT,
     "kit/sim": BELOW_KIT,
+    "cli/authority": ["base/", "proto/tls/"],
     "cli/common": BELOW_CLI + ["cli/extensions.h", "cli/output.pb-c.h", "cli/output_types.h"],
     "cli/local": BELOW_CLI + ["cli/common/", "cli/shards/group_client.h"],
     "cli/kit": BELOW_CLI + ["cli/common/", "cli/local/local_cluster.h"],
@@ -236,8 +239,8 @@ HOMES = {
     "nghttp2/": ["proto/"],
     "llhttp.h": ["proto/http/http1.c"],
     "protobuf-c/": ["proto/"],
-    "google/protobuf/": ["proto/transcode.cc", "proto/transcode_check.cc"],
-    "absl/": ["proto/transcode.cc"],
+    "google/protobuf/": ["proto/transcode/transcode.cc", "proto/transcode/transcode_check.cc"],
+    "absl/": ["proto/transcode/transcode.cc"],
     "openssl/": [
         "proto/tls/internal.h",
         "storage/directory/version_file.c",
@@ -265,7 +268,7 @@ HOMES = {
         "statemachine/runner/loader/plugin.c",
         "statemachine/runner/loader/libraries.c",
         "statemachine/runner/loader/linkage.c",
-        "proto/transcode_load.c",
+        "proto/transcode/transcode_load.c",
         "tests/support/tsan_close.c",
         "tests/bench/baton.c",
         "tests/bench/slow_disk.c",

@@ -31,7 +31,7 @@
 #include "base/config.h"
 #include "base/text.h"
 #include "cli/common/cli.h"
-#include "proto/tls/certificate.h"
+#include "cli/authority/certificate_make.h"
 #include "statemachine/runner/loader/plugin.h"
 
 enum { PORT_DEFAULT = 7401, PORT_ANY_FIRST = 10000, PORT_ANY_LAST = 14500, NODES_DEFAULT = 3 };

@@ -13,7 +13,7 @@
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/common/output.h"
-#include "proto/tls/certificate.h"
+#include "cli/authority/certificate_make.h"
 
 #define SECOND_NS    UINT64_C(1000000000)
 #define VALID_NS_MAX (SECOND_NS * CERTIFICATE_DAY_S * 36500)

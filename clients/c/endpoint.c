@@ -34,7 +34,7 @@
 #include "base/text.h"
 #include "clients/c/call.h"
 #include "clients/c/internal.h"
-#include "proto/own_socket.h"
+#include "base/users/own_socket.h"
 
 static_assert((int)CLIENT_IO_BYTES >= TLS_SOCKET_SPACE_BYTES, "a read leaves no decrypted bytes behind");
 

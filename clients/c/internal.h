@@ -32,7 +32,7 @@
 #include "lockstep/client.h"
 #include "lockstep/machine.h"
 #include "proto/grpc/client.h"
-#include "proto/pool.h"
+#include "base/pool.h"
 #include "proto/rpc.h"
 #include "proto/tls/socket.h"
 

@@ -22,21 +22,21 @@ lib_client = static_library(
   'tail_reader.c',
   'wait.c',
   'watch.c',
-  dependencies: [dep_base, dep_proto, dep_threads],
+  dependencies: [dep_base, dep_proto, dep_shared_ring, dep_threads],
   include_directories: inc,
   override_options: tool_code + separate_objects, # tests intercept calls between these files with --wrap
 )
 dep_client = declare_dependency(
   include_directories: inc,
   link_with: lib_client,
-  dependencies: [dep_base, dep_proto, dep_threads],
+  dependencies: [dep_base, dep_proto, dep_shared_ring, dep_threads],
 )
 
-# The installed client is one shared library that includes base/ and proto/. It exports only the functions of client.h.
+# The installed client is one shared library with all that it needs. It exports only the functions of client.h.
 lib_client_shared = shared_library(
   'lockstep-client',
   link_whole: lib_client,
-  dependencies: [dep_base, dep_proto, dep_threads],
+  dependencies: [dep_base, dep_proto, dep_shared_ring, dep_threads],
   link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'client.map',
   link_depends: 'client.map',
   soversion: '1',

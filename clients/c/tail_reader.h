@@ -24,7 +24,7 @@
 #include "lockstep/client.h"
 #include "proto/log/entry.h"
 #include "proto/peer/local_packet.h"
-#include "proto/log/ring_reader.h"
+#include "storage/shared_ring/ring_reader.h"
 
 struct tail_reader {
     uint64_t from_position;

@@ -12,7 +12,7 @@
 #define LOCKSTEP_PROTO_GRPC_CLIENT_H
 
 #include "proto/grpc/grpc.h"
-#include "proto/pool.h"
+#include "base/pool.h"
 
 struct grpc_client;
 struct grpc_client_call;

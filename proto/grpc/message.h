@@ -12,7 +12,7 @@
 #include <stdint.h>
 
 #include "proto/grpc/grpc.h"
-#include "proto/pool.h"
+#include "base/pool.h"
 
 /* The length of the message that follows this prefix. */
 uint32_t grpc_prefix_length(const uint8_t prefix[GRPC_PREFIX_BYTES]);

@@ -8,7 +8,7 @@
 
 #include "proto/grpc/grpc.h"
 #include "proto/grpc/message.h"
-#include "proto/pool.h"
+#include "base/pool.h"
 
 /* The first member of a call of either codec. The call is memory of session.protocol, and the stream's user data. */
 struct grpc_stream {

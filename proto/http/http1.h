@@ -14,7 +14,7 @@
 #include <time.h>
 
 #include "proto/grpc/grpc.h"
-#include "proto/pool.h"
+#include "base/pool.h"
 
 enum { HTTP1_HEAD_BYTES_MAX = 8192, HTTP1_RESPONSE_HEAD_BYTES_MAX = 1024 };
 

@@ -19,7 +19,7 @@
 
 #include "base/buffer.h"
 #include "lockstep/client.h"
-#include "proto/local_users.h"
+#include "base/users/local_users.h"
 #include "proto/tls/tls.h"
 #include "server/api/port/access.h"
 #include "server/node/node.h"

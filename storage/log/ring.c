@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ring.c - the log's ring buffer. proto/log/ring_segment.h describes the memory that other processes map.
+/* ring.c - the log's ring buffer. storage/shared_ring/ring_segment.h describes the memory that other processes map.
  *
  * Entries are appended at the tail and dropped at the head. A table of slots maps each index to the entry's position.
  * A truncation clears slots but leaves the bytes in place, as dead bytes. A pin is a position from which a reader in

@@ -3,7 +3,7 @@
  * bytes in place.
  * Thread: the loop is the only writer (claim, publish, truncate, release). Any thread reads under a pin.
  * Owns: a sealed memfd, reserved at start. Other processes of the host may map and read this memory:
- * proto/log/ring_segment.h describes the layout, proto/log/ring_reader.h reads it.
+ * storage/shared_ring/ring_segment.h describes the layout, storage/shared_ring/ring_reader.h reads it.
  *
  *   head                          tail
  *    |  committed, stored | live  |  claim (invisible) |
@@ -22,7 +22,7 @@
 
 #include "base/ids.h"
 #include "proto/log/entry.h"
-#include "proto/log/ring_segment.h" /* struct ring_slot */
+#include "storage/shared_ring/ring_segment.h" /* struct ring_slot */
 
 struct ring;
 

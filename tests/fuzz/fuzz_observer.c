@@ -12,7 +12,7 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
-#include "proto/log/ring_reader.h"
+#include "storage/shared_ring/ring_reader.h"
 #include "server/node/requests/observers.c" /* the module's private state and functions */
 #include "server/node/layers.h"
 #include "tests/fuzz/input.h"

@@ -9,7 +9,7 @@
 
 #include "base/assert.h"
 #include "proto/log/entry.h"
-#include "proto/log/ring_reader.h"
+#include "storage/shared_ring/ring_reader.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 

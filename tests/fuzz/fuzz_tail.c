@@ -16,7 +16,7 @@
 #include "clients/c/tail.h"
 #include "lockstep/errors.h"
 #include "proto/peer/local_packet.h"
-#include "proto/log/ring_reader.h"
+#include "storage/shared_ring/ring_reader.h"
 #include "storage/log/ring.h"
 #include "tests/fuzz/input.h"
 #include "tests/support/entries.h"

@@ -4,6 +4,7 @@
 #ifndef LOCKSTEP_TESTS_SUPPORT_CERTIFICATES_H
 #define LOCKSTEP_TESTS_SUPPORT_CERTIFICATES_H
 
+#include "cli/authority/certificate_make.h"
 #include "proto/tls/tls.h"
 
 struct certificates {

@@ -50,8 +50,8 @@ dep_entries = declare_dependency(
 )
 dep_certificates = declare_dependency(
   include_directories: inc,
-  dependencies: dep_proto,
-  link_with: static_library('certificates', 'certificates.c', dependencies: dep_proto, include_directories: inc),
+  dependencies: dep_authority,
+  link_with: static_library('certificates', 'certificates.c', dependencies: dep_authority, include_directories: inc),
 )
 dep_map_store = declare_dependency(
   dependencies: dep_statemachine,

@@ -12,7 +12,7 @@
 #ifndef LOCKSTEP_TRANSPORT_SHM_LOCAL_SOURCE_H
 #define LOCKSTEP_TRANSPORT_SHM_LOCAL_SOURCE_H
 
-#include "proto/log/ring_reader.h"
+#include "storage/shared_ring/ring_reader.h"
 #include "transport/transport.h"
 
 struct source {

@@ -5,7 +5,7 @@
 
 #include <uv.h>
 
-#include "proto/local_users.h"
+#include "base/users/local_users.h"
 #include "proto/tls/tls.h"
 #include "transport/transport.h"
 

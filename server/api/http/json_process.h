@@ -4,7 +4,7 @@
 #ifndef LOCKSTEP_SERVER_API_HTTP_JSON_PROCESS_H
 #define LOCKSTEP_SERVER_API_HTTP_JSON_PROCESS_H
 
-#include "proto/transcode.h"
+#include "proto/transcode/transcode.h"
 
 enum {
     JSON_BYTES_MAX = 256 << 20,       /* of a result */

@@ -8,7 +8,7 @@
 #include <sys/queue.h>
 
 #include "base/buffer.h"
-#include "proto/transcode.h"
+#include "proto/transcode/transcode.h"
 #include "statemachine/runner/loader/service_table.h"
 
 struct api;

@@ -6,7 +6,7 @@
 
 #include "base/slice.h"
 #include "proto/grpc/grpc.h"
-#include "proto/local_users.h"
+#include "base/users/local_users.h"
 #include "proto/rpc.h"
 #include "proto/tls/tls.h"
 #include "server/node/node.h"

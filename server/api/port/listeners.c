@@ -15,7 +15,7 @@
 #include "base/dial.h"
 #include "base/fds.h"
 #include "base/text.h"
-#include "proto/own_socket.h"
+#include "base/users/own_socket.h"
 #include "server/api/port/port.h"
 #include "transport/tcp/tcp.h"
 

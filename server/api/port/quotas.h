@@ -8,7 +8,7 @@
 
 #include <sys/queue.h>
 
-#include "proto/pool.h"
+#include "base/pool.h"
 #include "server/api/port/unidentified.h"
 #include "server/pacer/pacer.h"
 

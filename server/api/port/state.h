@@ -74,7 +74,7 @@ enum connection_kind {
     CONNECTION_GRPC,
 };
 
-/* PORT_OWN is the Unix socket of proto/own_socket.h. libuv treats that socket like a TCP socket. */
+/* PORT_OWN is the Unix socket of base/users/own_socket.h. libuv treats that socket like a TCP socket. */
 enum port_kind { PORT_CLIENT, PORT_MONITOR, PORT_OWN, PORTS };
 
 struct port {

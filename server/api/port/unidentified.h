@@ -13,7 +13,7 @@
 
 #include <sys/queue.h>
 
-#include "proto/pool.h"
+#include "base/pool.h"
 
 struct connection;
 struct api;

@@ -29,7 +29,11 @@ ring_exe = executable(
   'ring',
   'ring.c',
   'steps.c',
-  files('../../../storage/log/ring.c', '../../../proto/log/ring_reader.c', '../../../proto/log/ring_segment.c'),
+  files(
+    '../../../storage/log/ring.c',
+    '../../../storage/shared_ring/ring_reader.c',
+    '../../../storage/shared_ring/ring_segment.c',
+  ),
   c_args: '-DRING_STEPPED',
   dependencies: [dep_proto, dep_entries, dep_one_thread, dep_own_copy],
   override_options: separate_objects,

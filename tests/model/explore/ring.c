@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* ring.c - explores every interleaving of a ring's writer and its readers, within bounds. It runs the real code,
- * storage/log/ring.c and proto/log/ring_reader.c. Each access to a shared word is a step (steps.h).
+ * storage/log/ring.c and storage/shared_ring/ring_reader.c. Each access to a shared word is a step (steps.h).
  *
  * A case defines a start, the actions of the node after it, and the actions of the readers in the same time. First the
  * node runs alone and records which entries the log had under which epoch, which were committed and which left the
@@ -23,7 +23,7 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
-#include "proto/log/ring_reader.h"
+#include "storage/shared_ring/ring_reader.h"
 #include "storage/log/ring.h"
 #include "tests/model/explore/steps.h"
 #include "tests/support/entries.h"

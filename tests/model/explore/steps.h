@@ -19,7 +19,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "proto/log/ring_segment.h"
+#include "storage/shared_ring/ring_segment.h"
 
 enum { STEPS_PROCESSES_MAX = 3, STEPS_WORDS_MAX = 32768 };
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-foreach name : ['assert', 'config', 'dial', 'fds', 'hash_set', 'memory', 'numbers', 'queue', 'text']
+foreach name : ['assert', 'config', 'dial', 'fds', 'hash_set', 'local_users', 'memory', 'numbers', 'queue', 'text']
   test(
     'base_' + name,
     executable(

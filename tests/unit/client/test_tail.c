@@ -17,7 +17,7 @@
 #include "clients/c/internal.h"
 #include "clients/c/tail.h"
 #include "proto/peer/local_packet.h"
-#include "proto/log/ring_reader.h"
+#include "storage/shared_ring/ring_reader.h"
 #include "storage/log/ring.h"
 #include "tests/support/entries.h"
 #include "tests/support/unit.h"

@@ -94,31 +94,13 @@ test(
   timeout: 30,
 )
 test(
-  'proto_ring_reader',
-  executable('test_proto_ring_reader', 'test_ring_reader.c', dependencies: [dep_storage, dep_entries, dep_unit]),
-  suite: 'unit',
-  env: test_env,
-  timeout: 30,
-)
-test(
-  'proto_ring_stress',
-  executable(
-    'test_proto_ring_stress',
-    'test_ring_stress.c',
-    dependencies: [dep_storage, dep_entries, dep_unit_threads],
-  ),
-  suite: 'unit',
-  env: test_env,
-  timeout: 120,
-)
-test(
   'proto_local_dial',
   executable('test_proto_local_dial', 'test_local_dial.c', dependencies: [dep_proto, dep_unit]),
   suite: 'unit',
   env: test_env,
   timeout: 30,
 )
-foreach name : ['certificate_map', 'local_users', 'pem_file', 'tls', 'tls_socket']
+foreach name : ['certificate_map', 'pem_file', 'tls', 'tls_socket']
   test(
     'proto_' + name,
     executable('test_proto_' + name, 'test_' + name + '.c', dependencies: [dep_certificates, dep_unit]),

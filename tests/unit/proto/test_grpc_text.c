@@ -4,7 +4,7 @@
 
 #include "lockstep/errors.h"
 #include "proto/grpc/grpc.h"
-#include "proto/pool.h"
+#include "base/pool.h"
 #include "tests/support/unit.h"
 
 TEST(a_status_message_is_percent_encoded)

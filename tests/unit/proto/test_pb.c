@@ -5,7 +5,7 @@
 
 #include "base/random.h"
 #include "proto/api/methods.h"
-#include "proto/transcode.h"
+#include "proto/transcode/transcode.h"
 #include "tests/support/unit.h"
 
 extern const uint8_t proto_descriptors[];

@@ -4,7 +4,7 @@
 
 #include "base/random.h"
 #include "proto/descriptors.h"
-#include "proto/transcode.h"
+#include "proto/transcode/transcode.h"
 #include "proto/validator.h"
 #include "tests/support/unit.h"
 

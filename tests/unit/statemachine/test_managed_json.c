@@ -3,7 +3,7 @@
 #include "tests/support/unit.h"
 
 #include "base/random.h"
-#include "proto/transcode.h"
+#include "proto/transcode/transcode.h"
 #include "statemachine/runtime/managed/tables/message_json.h"
 
 extern const uint8_t shapes_descriptors[];

@@ -50,3 +50,21 @@ foreach name : [
     timeout: name in reopeners ? blocked_timeout : 240,
   )
 endforeach
+test(
+  'storage_ring_reader',
+  executable('test_storage_ring_reader', 'test_ring_reader.c', dependencies: [dep_storage, dep_entries, dep_unit]),
+  suite: 'unit',
+  env: test_env,
+  timeout: 30,
+)
+test(
+  'storage_ring_stress',
+  executable(
+    'test_storage_ring_stress',
+    'test_ring_stress.c',
+    dependencies: [dep_storage, dep_entries, dep_unit_threads],
+  ),
+  suite: 'unit',
+  env: test_env,
+  timeout: 120,
+)

@@ -5,7 +5,7 @@
 #ifndef LOCKSTEP_TESTS_UNIT_TRANSPORT_LOCAL_RIG_H
 #define LOCKSTEP_TESTS_UNIT_TRANSPORT_LOCAL_RIG_H
 
-#include "proto/log/ring_reader.h"
+#include "storage/shared_ring/ring_reader.h"
 #include "transport/shm/local.h"
 
 enum { RIG_NODES = 3, RIG_FRAMES_MAX = 512, RIG_CLUSTER = 7, RIG_ENTRY_BYTES_MAX = 128 << 10 };

@@ -15,7 +15,7 @@
 
 #include "base/text.h"
 #include "proto/api/pb.h"
-#include "proto/own_socket.h"
+#include "base/users/own_socket.h"
 #include "tests/support/clock.h"
 #include "tests/support/unit.h"
 

@@ -5,7 +5,7 @@
 #include <unistd.h>
 
 #include "proto/admin.pb-c.h"
-#include "proto/own_socket.h"
+#include "base/users/own_socket.h"
 #include "server/api/http/http.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/api/rig.h"

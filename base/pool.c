@@ -9,7 +9,7 @@
  * Freed blocks are cached in three generations: young, old and stale. pool_age() shifts the generations, and
  * allocation prefers the youngest block. Blocks that the current load does not need thus become stale, and
  * pool_release() frees them. */
-#include "proto/pool.h"
+#include "base/pool.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -8,7 +8,7 @@
  *
  * The other process is not trusted. The segment's sizes are copied and checked once, and never read again, so every
  * position maps to an address inside the mapping. */
-#include "proto/log/ring_reader.h"
+#include "storage/shared_ring/ring_reader.h"
 
 #include <fcntl.h>
 #include <stdlib.h>

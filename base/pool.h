@@ -8,8 +8,8 @@
  * nghttp2 allocates a dozen small blocks per request. Blocks up to POOL_BLOCK_BYTES_MAX are therefore recycled
  * through free lists, and steady traffic never calls malloc(). pool_age() and pool_release() return unused blocks to
  * the heap. */
-#ifndef LOCKSTEP_PROTO_POOL_H
-#define LOCKSTEP_PROTO_POOL_H
+#ifndef LOCKSTEP_BASE_POOL_H
+#define LOCKSTEP_BASE_POOL_H
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -8,7 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "proto/transcode.h"
+#include "proto/transcode/transcode.h"
 
 #define TRANSCODE_FILE "/lockstep-transcode.so"
 

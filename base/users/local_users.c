@@ -3,7 +3,7 @@
  *
  * The list never contains the overflow id of a user namespace, which stands for all users outside it. A check can
  * therefore simply compare ids. */
-#include "proto/local_users.h"
+#include "base/users/local_users.h"
 
 #include <errno.h>
 #include <netinet/in.h>
@@ -15,7 +15,7 @@
 #include "base/slice.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
-#include "proto/socket_owner.h"
+#include "base/users/socket_owner.h"
 
 #define ADMIT_ALL_ADVICE "write allow_users = [\"*\"] to admit every user of this host"
 

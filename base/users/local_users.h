@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* local_users.h - the users of this host that a node without TLS admits on its loopback ports (TL5).
  * Any thread; owns nothing. */
-#ifndef LOCKSTEP_PROTO_LOCAL_USERS_H
-#define LOCKSTEP_PROTO_LOCAL_USERS_H
+#ifndef LOCKSTEP_BASE_USERS_LOCAL_USERS_H
+#define LOCKSTEP_BASE_USERS_LOCAL_USERS_H
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* transcode_check.hpp - rejects the JSON that libprotobuf would silently read as something else. C++ only, and private to
  * the transcoder's module. Thread: any. */
-#ifndef LOCKSTEP_PROTO_TRANSCODE_CHECK_HPP
-#define LOCKSTEP_PROTO_TRANSCODE_CHECK_HPP
+#ifndef LOCKSTEP_PROTO_TRANSCODE_TRANSCODE_CHECK_HPP
+#define LOCKSTEP_PROTO_TRANSCODE_TRANSCODE_CHECK_HPP
 
 #include <string_view>
 

@@ -16,8 +16,8 @@
  * (S7).
  * Source: Aeron's broadcast receiver (load the head again after the copy), Lamport's "Concurrent Reading and
  * Writing" (the epoch), io_uring's NEED_WAKEUP (sleep words). */
-#ifndef LOCKSTEP_PROTO_LOG_RING_SEGMENT_H
-#define LOCKSTEP_PROTO_LOG_RING_SEGMENT_H
+#ifndef LOCKSTEP_STORAGE_SHARED_RING_RING_SEGMENT_H
+#define LOCKSTEP_STORAGE_SHARED_RING_RING_SEGMENT_H
 
 #include <assert.h>
 #include <stdatomic.h>

@@ -6,7 +6,7 @@
  * builds no tree. Where a descriptor is nullptr, the value is free-form, and any JSON is accepted.
  *
  * Source: RFC 8259; the ProtoJSON format. */
-#include "proto/transcode_check.hpp"
+#include "proto/transcode/transcode_check.hpp"
 
 #include <algorithm>
 #include <cerrno>

@@ -5,15 +5,15 @@
  * The rules S1 to S6 are in proto/README.md. Most important for a change: every number is checked before it is used
  * (S5), and after entries were copied, head and epoch are loaded again (S1, S3). The content of copied entries is not
  * checked here. Check it like bytes from a socket. */
-#ifndef LOCKSTEP_PROTO_LOG_RING_READER_H
-#define LOCKSTEP_PROTO_LOG_RING_READER_H
+#ifndef LOCKSTEP_STORAGE_SHARED_RING_RING_READER_H
+#define LOCKSTEP_STORAGE_SHARED_RING_RING_READER_H
 
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
 #include "base/ids.h"
-#include "proto/log/ring_segment.h"
+#include "storage/shared_ring/ring_segment.h"
 
 struct ring_reader;
 

@@ -3,8 +3,8 @@
  * No function blocks, and none takes longer with more sockets. Each opens one descriptor for a moment.
  * A user that our user namespace does not map is reported with the overflow id: see fds_user_is_known().
  * Source: sock_diag(7). */
-#ifndef LOCKSTEP_PROTO_SOCKET_OWNER_H
-#define LOCKSTEP_PROTO_SOCKET_OWNER_H
+#ifndef LOCKSTEP_BASE_USERS_SOCKET_OWNER_H
+#define LOCKSTEP_BASE_USERS_SOCKET_OWNER_H
 
 #include <sys/socket.h>
 #include <sys/types.h>

@@ -6,7 +6,7 @@
  * permissions, so another user could bind the name first. A client therefore checks that the listener is the
  * expected user, which can be the owner of the TCP port.
  * Source: unix(7): abstract names, SO_PEERCRED. */
-#include "proto/own_socket.h"
+#include "base/users/own_socket.h"
 
 #include <netdb.h>
 #include <netinet/in.h>
@@ -19,7 +19,7 @@
 #include <unistd.h>
 
 #include "base/fds.h"
-#include "proto/socket_owner.h"
+#include "base/users/socket_owner.h"
 
 struct numeric_address {
     char host[64], port[8];

@@ -2,8 +2,8 @@
 /* own_socket.h - the Unix socket on which a node serves its own user (U8), with the client protocol in plaintext.
  * The abstract socket name is derived from the client port's address, so clients need no file or setting. Anyone can
  * bind or dial such a name, so each end checks the other's user id. Any thread; never blocks. */
-#ifndef LOCKSTEP_PROTO_OWN_SOCKET_H
-#define LOCKSTEP_PROTO_OWN_SOCKET_H
+#ifndef LOCKSTEP_BASE_USERS_OWN_SOCKET_H
+#define LOCKSTEP_BASE_USERS_OWN_SOCKET_H
 
 #include <stdint.h>
 #include <sys/socket.h>

@@ -4,7 +4,7 @@
  * The area of the entries is mapped a second time, directly after the segment. A range of entries that wraps around
  * the end of the ring is therefore contiguous in memory. No padding is needed, and any range takes a single copy, or
  * a single iovec for a socket or a disk. */
-#include "proto/log/ring_segment.h"
+#include "storage/shared_ring/ring_segment.h"
 
 #include <errno.h>
 #include <fcntl.h>

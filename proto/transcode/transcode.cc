@@ -2,7 +2,7 @@
 /* transcode.cc - see transcode.h. Only this file and transcode_check.cc use libprotobuf.
  * Hostile input can crash the library, or make it take any time and memory. So this file runs only in the process of
  * server/api/http/json_process.h, and checks only what changes the result. */
-#include "proto/transcode.h"
+#include "proto/transcode/transcode.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -16,7 +16,7 @@
 #include <google/protobuf/util/type_resolver_util.h>
 
 #include "lockstep/errors.h"
-#include "proto/transcode_check.hpp"
+#include "proto/transcode/transcode_check.hpp"
 
 /* Since version 22, libprotobuf uses Abseil for its strings and for logging. */
 #define TRANSCODE_USES_ABSEIL (GOOGLE_PROTOBUF_VERSION >= 4022000)

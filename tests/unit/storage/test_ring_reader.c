@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "lockstep/errors.h"
-#include "proto/log/ring_reader.h"
+#include "storage/shared_ring/ring_reader.h"
 #include "storage/log/ring.h"
 #include "tests/support/entries.h"
 #include "tests/support/unit.h"

@@ -4,8 +4,8 @@
  * time at its start. Input can crash it, so the product uses it through server/api/http/json_process.h.
  * Thread: any; each transcoder has one owner.
  * See SV14 in server/api/README.md. */
-#ifndef LOCKSTEP_PROTO_TRANSCODE_H
-#define LOCKSTEP_PROTO_TRANSCODE_H
+#ifndef LOCKSTEP_PROTO_TRANSCODE_TRANSCODE_H
+#define LOCKSTEP_PROTO_TRANSCODE_TRANSCODE_H
 
 #include <stddef.h>
 #include <stdint.h>

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* socket_owner.c - looks up one TCP socket by its addresses, through netlink. */
-#include "proto/socket_owner.h"
+#include "base/users/socket_owner.h"
 
 #include <linux/inet_diag.h>
 #include <linux/netlink.h>

@@ -9,6 +9,8 @@
  * result, a stolen key may have several certificates, so ca.issued records all of them for revocation.
  *
  * Source: RFC 5280, 4.2.1 (extensions), 5 (revocation lists). */
+#include "cli/authority/certificate_make.h"
+
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>

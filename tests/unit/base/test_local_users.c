@@ -6,7 +6,7 @@
 #include <unistd.h>
 
 #include "lockstep/errors.h"
-#include "proto/local_users.h"
+#include "base/users/local_users.h"
 #include "tests/support/unit.h"
 
 struct pair {
