@@ -25,9 +25,9 @@
 #include "cli/kit/descriptor_filter.h"
 #include "kit/harness/child_process.h"
 #include "cli/shards/group_client.h"
-#include "server/api/http/json_process.h"
-#include "server/crashes.h"
-#include "server/machine_process.h"
+#include "server/transcoder/json_process.h"
+#include "server/processes/crashes.h"
+#include "server/processes/machine_process.h"
 
 #define COMMAND(name) &name,
 const struct command *const cli_commands[] = {CLI_COMMANDS(COMMAND) NULL};

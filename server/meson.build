@@ -2,6 +2,10 @@
 subdir('watch')
 subdir('pacer')
 subdir('node')
+
+# Tests replace this file at link time, so it must not share an object with its callers.
+lib_json_process = static_library('json_process', 'transcoder/json_process.c', dependencies: dep_statemachine)
+
 subdir('api')
 subdir('shards')
 
@@ -22,29 +26,29 @@ build_c = vcs_tag(
 lib_server = static_library(
   'server',
   build_c,
-  'busy_poll.c',
-  'crashes.c',
-  'credentials.c',
-  'diagnostics.c',
-  'digests.c',
-  'file_stamp.c',
-  'host.c',
-  'folders.c',
-  'log_capture.c',
-  'loop.c',
-  'machine_process.c',
-  'member_reload.c',
-  'memory_plan.c',
   'notify.c',
-  'oom_guard.c',
-  'options.c',
-  'processes.c',
-  'relay_process.c',
   'server.c',
-  'crash_loop.c',
   'shutdown.c',
-  'system.c',
-  'threads.c',
+  'config/credentials.c',
+  'config/digests.c',
+  'config/file_stamp.c',
+  'config/folders.c',
+  'config/member_reload.c',
+  'config/memory_plan.c',
+  'config/options.c',
+  'host/host.c',
+  'host/system.c',
+  'log/diagnostics.c',
+  'log/log_capture.c',
+  'loop/busy_poll.c',
+  'loop/loop.c',
+  'loop/threads.c',
+  'processes/crash_loop.c',
+  'processes/crashes.c',
+  'processes/machine_process.c',
+  'processes/oom_guard.c',
+  'processes/processes.c',
+  'processes/relay_process.c',
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   include_directories: inc,
   dependencies: [dep_node, dep_api, dep_uv],

@@ -9,7 +9,7 @@
 #include <sys/socket.h>
 #include <sys/un.h>
 
-#include "server/diagnostics.h"
+#include "server/log/diagnostics.h"
 #include "server/node/node.h"
 
 struct notify {

@@ -11,7 +11,7 @@
 #define LOCKSTEP_SERVER_SHUTDOWN_H
 
 #include "server/api/api.h"
-#include "server/diagnostics.h"
+#include "server/log/diagnostics.h"
 #include "server/node/node.h"
 
 enum shutdown_stage {

@@ -29,6 +29,7 @@ ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 # The layers of server/node/, the lowest first. A layer includes only the layers before it.
 NODE_LAYERS = ["common", "replication", "apply", "requests", "membership", "health"]
 API_LAYERS = ["port", "calls", "monitoring", "grpc", "http"]
+PROCESS_LAYERS = ["host", "log", "config", "processes", "loop"]  # of the process around the node
 ENTITY_LAYERS = ["store", "actors", "shards"]
 NODE_PUBLIC = ["server/node/node.h", "server/node/node_env.h"]
 BELOW_NODE = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/watch/"]
@@ -41,6 +42,7 @@ BELOW_API = [
     "statemachine/",
     "server/watch/",
     "server/pacer/",
+    "server/transcoder/",
     "server/node/node.h",
     "server/node/common/telemetry.h",
     "server/node/health/overview.h",
@@ -196,6 +198,13 @@ FOLDERS = {
         + ["server/api/api.h", "server/api/page_policy.h"]
         + [f"server/api/{lower}/" for lower in API_LAYERS[:height]]
         for height, layer in enumerate(API_LAYERS)
+    },
+    "server/transcoder": ["base/", "proto/transcode/", "statemachine/runner/loader/confinement.h"],
+    **{
+        f"server/{layer}": BELOW_NODE
+        + ["server/node/", "server/api/api.h", "server/api/port/access.h", "server/server.h"]
+        + [f"server/{lower}/" for lower in PROCESS_LAYERS[:height]]
+        for height, layer in enumerate(PROCESS_LAYERS)
     },
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "clients/c": ["lockstep/", "base/", "proto/", "storage/shared_ring/"],
@@ -626,7 +635,7 @@ def self_test():
         "raft/raft.c": (
             '#include "raft/raft.h"\n#include "base/ids.h"\n#include "lockstep/errors.h"\n#include <stdint.h>\n'
         ),
-        "server/loop.c": (
+        "server/loop/loop.c": (
             '#include "server/node/node.h"\n#include <uv.h>\n#include <pthread.h>\n#include "storage/disk.h"\n'
         ),
         "server/node/node.c": '#include "transport/transport.h"\n#include <string.h>\n',

@@ -15,7 +15,7 @@
 #include "cli/common/output.h"
 #include "clients/c/call.h"
 #include "proto/grpc/grpc.h"
-#include "server/api/http/json_process.h"
+#include "server/transcoder/json_process.h"
 
 enum { CALL_FLAG_KEY };
 static const struct cli_flag call_flags[] = {

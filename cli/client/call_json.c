@@ -11,7 +11,7 @@
 #include "cli/client/methods.h"
 #include "lockstep/service.h"
 #include "proto/descriptors.h"
-#include "server/api/http/json_process.h"
+#include "server/transcoder/json_process.h"
 
 #define CALL_JSON_FRESH_NS UINT64_C(5000000000)
 enum { CALL_JSON_BYTES_MAX = 16 << 20 };

@@ -15,7 +15,7 @@
 #include "cli/client/call_json.h"
 #include "cli/client/follow.h"
 #include "cli/common/entity_text.h"
-#include "server/api/http/json_process.h"
+#include "server/transcoder/json_process.h"
 #include "statemachine/runner/sessions/keys.h"
 
 enum { RESULTS = FOLLOW_FLAGS };

@@ -19,7 +19,7 @@
 #include "cli/common/cli.h"
 #include "cli/local/local_cluster.h"
 #include "cli/common/entity_text.h"
-#include "server/folders.h"
+#include "server/config/folders.h"
 #include "storage/disk.h"
 
 enum {

@@ -23,9 +23,9 @@
 #include "cli/common/prose.h"
 #include "cli/node/config_data.h"
 #include "cli/node/serve.h"
-#include "server/credentials.h"
-#include "server/folders.h"
-#include "server/memory_plan.h"
+#include "server/config/credentials.h"
+#include "server/config/folders.h"
+#include "server/config/memory_plan.h"
 #include "storage/directory/boot.h"
 #include "transport/tcp/tcp.h"
 

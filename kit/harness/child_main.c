@@ -25,7 +25,7 @@
 
 #include "base/random.h"
 #include "kit/harness/child_process.h"
-#include "server/processes.h"
+#include "server/processes/processes.h"
 #include "statemachine/runner/loader/confinement.h"
 #include "statemachine/runner/faults/crash.h"
 #include "statemachine/runner/queries/disk_reads.h"

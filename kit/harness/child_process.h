@@ -17,7 +17,7 @@
 #include "kit/harness/message.h"
 #include "lockstep/client.h"
 #include "lockstep/entity.h"
-#include "server/api/http/json_process.h"
+#include "server/transcoder/json_process.h"
 #include "statemachine/records/address.h"
 #include "statemachine/records/notation.h"
 #include "statemachine/runner/faults/backtrace.h"

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* transcode.cc - see transcode.h. Only this file and transcode_check.cc use libprotobuf.
  * Hostile input can crash the library, or make it take any time and memory. So this file runs only in the process of
- * server/api/http/json_process.h, and checks only what changes the result. */
+ * server/transcoder/json_process.h, and checks only what changes the result. */
 #include "proto/transcode/transcode.h"
 
 #include <stdio.h>

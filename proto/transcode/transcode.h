@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* transcode.h - converts messages between protobuf and protobuf's JSON mapping, by a descriptor set. C and C++.
  * transcode.cc is a shared module, because libprotobuf and libstdc++ would cost every process of lockstep memory and
- * time at its start. Input can crash it, so the product uses it through server/api/http/json_process.h.
+ * time at its start. Input can crash it, so the product uses it through server/transcoder/json_process.h.
  * Thread: any; each transcoder has one owner.
  * See SV14 in server/api/README.md. */
 #ifndef LOCKSTEP_PROTO_TRANSCODE_TRANSCODE_H

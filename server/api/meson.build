@@ -77,8 +77,6 @@ lib_api = static_library(
   dependencies: [dep_base, dep_client, dep_proto, dep_raft, dep_storage, dep_statemachine, dep_transport, dep_uv],
   override_options: cold_code,
 )
-# Tests replace this file at link time, so it must not share an object with its callers.
-lib_json_process = static_library('json_process', 'http/json_process.c', dependencies: dep_statemachine)
 dep_api = declare_dependency(
   include_directories: inc,
   link_with: [lib_api, lib_json_process],

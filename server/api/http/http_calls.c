@@ -20,7 +20,7 @@
 #include "base/json.h"
 #include "base/text.h"
 #include "server/api/http/http_calls.h"
-#include "server/api/http/json_process.h"
+#include "server/transcoder/json_process.h"
 
 enum { HTTP_CALL_ERROR_BYTES_MAX = 8192, HTTP_CALL_COPY_BYTES_MAX = 1 << 20 };
 enum { HTTP_CALL_HALF_CLOSED_MS = 1000 };

@@ -21,7 +21,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "proto/grpc/message.h"
-#include "server/api/http/json_process.h"
+#include "server/transcoder/json_process.h"
 #include "server/api/port/port.h"
 #include "base/park.h"
 

@@ -6,8 +6,8 @@
 #include <unistd.h>
 
 #include "base/park.h"
-#include "server/busy_poll.h"
-#include "server/loop.h"
+#include "server/loop/busy_poll.h"
+#include "server/loop/loop.h"
 #include "tests/support/unit.h"
 
 /* --- the decision --- */

@@ -5,7 +5,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "server/digests.h"
+#include "server/config/digests.h"
 #include "tests/support/certificates.h"
 #include "tests/support/unit.h"
 

@@ -5,8 +5,8 @@
 #include <string.h>
 #include <sys/stat.h>
 
-#include "server/memory_plan.h"
-#include "server/system.h"
+#include "server/config/memory_plan.h"
+#include "server/host/system.h"
 #include "tests/support/unit.h"
 
 #define MIB (UINT64_C(1) << 20)

@@ -9,7 +9,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "server/oom_guard.h"
+#include "server/processes/oom_guard.h"
 #include "tests/support/unit.h"
 
 enum { MIB = 1 << 20, LIMIT_MIB = 256, RUNAWAY_MIB = 40, NEARLY_FULL_MIB = 230 };

@@ -21,8 +21,8 @@
 
 #include "lockstep/errors.h"
 #include "server/api/api.h"
-#include "server/crashes.h"
-#include "server/machine_process.h"
+#include "server/processes/crashes.h"
+#include "server/processes/machine_process.h"
 #include "server/server.h"
 #include "tests/support/unit.h"
 

@@ -12,10 +12,10 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "server/diagnostics.h"
-#include "server/loop.h"
+#include "server/log/diagnostics.h"
+#include "server/loop/loop.h"
 #include "base/park.h"
-#include "server/threads.h"
+#include "server/loop/threads.h"
 #include "tests/support/unit.h"
 
 static uint64_t now_ns(void)

@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "server/api/http/http.h"
-#include "server/api/http/json_process.h"
+#include "server/transcoder/json_process.h"
 #include "statemachine/runner/queries/step.h"
 #include "tests/support/clock.h"
 #include "tests/unit/server/api/rig.h"

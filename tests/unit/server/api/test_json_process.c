@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "lockstep/errors.h"
-#include "server/api/http/json_process.h"
+#include "server/transcoder/json_process.h"
 #include "tests/support/unit.h"
 
 extern const uint8_t shapes_descriptors[];
