@@ -90,7 +90,14 @@ FOLDERS = {
     "proto": ["base/"],
     "storage": ["base/", "proto/log/entry.h"],
     "storage/shared_ring": ["base/", "proto/log/entry.h"],
-    "transport": ["base/", "proto/", "raft/message.h", "storage/log/ring.h", "storage/log/log.h", "storage/shared_ring/"],
+    "transport": [
+        "base/",
+        "proto/",
+        "raft/message.h",
+        "storage/log/ring.h",
+        "storage/log/log.h",
+        "storage/shared_ring/",
+    ],
     "statemachine/machines": ["lockstep/", "base/encoding.h"],
     "statemachine/map": [
         "statemachine/host_map.h",
