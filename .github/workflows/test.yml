@@ -42,7 +42,7 @@ jobs:
           apt-get install -y -q --no-install-recommends ca-certificates git
           git config --system safe.directory "$GITHUB_WORKSPACE"
       - &checkout
-        uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
+        uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           fetch-depth: 0 # the tests look at the commits of releases
       - run: ./dev test
@@ -58,7 +58,7 @@ jobs:
     steps:
       - *checkout
       - &micromamba
-        uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
+        uses: mamba-org/setup-micromamba@f457c30a868e4760d3a6fcea5f25dc655b8edf39 # v3.2.1
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
