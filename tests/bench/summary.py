@@ -6,7 +6,7 @@ import re
 
 import plot
 
-GUIDE, SUMMARY_PLOT = "docs/performance.md", "docs/summary.svg"
+GUIDE, RESULTS, SUMMARY_PLOT = "docs/performance.md", "tests/bench/results.md", "docs/summary.svg"
 
 # The plot has the first row of each of these loads. `run --compare` and `services` publish the tables.
 SHOWN = {

@@ -9,7 +9,7 @@ from harness.case import Case, main
 
 FIGURE = r"[^|]*\| [\d,.]+"  # the rest of a row's name, and the number in the next cell
 SMALL_SERVICE = "--orders 2000 --calls 1000 --rounds 1 --seconds 0.2"
-GUIDE = "docs/performance.md"
+DOCUMENTS = ("docs/performance.md", "tests/bench/results.md")
 
 
 def needs(*extensions):
@@ -36,18 +36,22 @@ class BenchmarkCase(Case):
             self.assertRegex(out, name + FIGURE)
 
     def empty_guide(self, names):
-        """Copy the guide without the tables whose names match, and return the copy's tree."""
+        """Copy the documents without the tables whose names match, and return the copies' tree."""
         self.tables = rf"(?s)(<!-- bench: (?!end){names} -->\n)"
-        self.empty = re.sub(self.tables + r".*?(?=<!-- bench: end)", r"\1", (settings.SOURCE / GUIDE).read_text())
+        self.empty = {}
 
         tree = pathlib.Path(self.directory)
-        (tree / "docs").mkdir()
-        (tree / GUIDE).write_text(self.empty)
+        for path in DOCUMENTS:
+            text = (settings.SOURCE / path).read_text()
+            self.empty[path] = re.sub(self.tables + r".*?(?=<!-- bench: end)", r"\1", text)
+            (tree / path).parent.mkdir(parents=True)
+            (tree / path).write_text(self.empty[path])
         return tree
 
     def check_only_the_empty_tables_are_filled(self, tree):
-        emptied = re.subn(self.tables + r"[^<]*\d \|[^<]*", r"\1", (tree / GUIDE).read_text())
-        self.assertEqual(emptied, (self.empty, len(re.findall(self.tables, self.empty))))
+        for path, empty in self.empty.items():
+            emptied = re.subn(self.tables + r"[^<]*\d \|[^<]*", r"\1", (tree / path).read_text())
+            self.assertEqual(emptied, (empty, len(re.findall(self.tables, empty))))
 
 
 class Benchmarks(BenchmarkCase):
