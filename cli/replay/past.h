@@ -55,11 +55,6 @@ int search_query(struct past *past, const char *query, const char *expected);
 
 /* --- replay.c --- */
 
-/* In `backup restore`, --until includes the command that --before leaves out. A replay rejects that flag, so that one
- * name does not select two states. `flag` is its index. */
-#define REPLAY_UNTIL_FLAG "until", "POSITION|TIME", "not accepted here; use --before"
-int replay_reject_until(const struct cli *cli, int flag);
-
 /* Initialise a zeroed `past`. Afterwards the caller must close its script runner, its replay and its plan. */
 void replay_prepare(struct past *past, struct cli *cli);
 /* Open the backup or cluster that the command's argument, --from and cli->shard name. Set past->first, past->end and

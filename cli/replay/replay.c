@@ -29,8 +29,7 @@ enum {
     FLAG_GDB,
     FLAG_EVERY_COMMAND,
     FLAG_SHARD,
-    FLAG_CALL_TIMEOUT,
-    FLAG_UNTIL
+    FLAG_CALL_TIMEOUT
 };
 
 /* --- the source --- */
@@ -199,13 +198,6 @@ static int source_apply_since(struct past *past, const char *since)
 
 /* --- the command --- */
 
-int replay_reject_until(const struct cli *cli, int flag)
-{
-    if (cli->values[flag] == NULL) return EXIT_OK;
-    return cli_fail(cli, EXIT_USAGE, "--until", "use --before, which stops just before that command",
-                    "'%s' does not accept this flag", cli->command->name);
-}
-
 static int replay_check_flags(const struct cli *cli)
 {
     const char *const *given = cli->values;
@@ -274,8 +266,7 @@ static int replay_run(struct cli *cli)
     replay_prepare(&past, cli);
     r->shows_output = cli->values[FLAG_BEFORE] != NULL || cli->values[FLAG_GDB] != NULL;
 
-    int code = replay_reject_until(cli, FLAG_UNTIL);
-    if (code == EXIT_OK) code = replay_check_flags(cli);
+    int code = replay_check_flags(cli);
     if (code == EXIT_OK && cli->word_count == 0 && cli->to == NULL && cli->values[FLAG_BEFORE] == NULL)
         code = cli_reject_ignored_file(cli, "name a backup as an argument, or open a prompt with --before");
     if (code == EXIT_OK)
@@ -316,7 +307,6 @@ static const struct cli_flag replay_flags[] = {
     [FLAG_EVERY_COMMAND] = {"every-command", NULL, "check the invariant after every command, however long that takes"},
     [FLAG_SHARD] = {"shard", "N", "the shard to replay, in a sharded application"},
     [FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", "a call that takes longer counts as hanging; default: 30s"},
-    [FLAG_UNTIL] = {REPLAY_UNTIL_FLAG},
     {0},
 };
 

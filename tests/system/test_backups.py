@@ -116,7 +116,6 @@ class Single(BackupCase):
         before, until = ("--before", str(deletion)), ("--until", str(deletion))
 
         self.assertRegex(self.lockstep("machine", "replay", file, *before, stdin=b"? count a\n"), r"\n1\n$")
-        self.assertIn("use --before", self.lockstep("machine", "replay", file, *until, code=2))
         self.assertEqual(self.json("backup", "verify", file, *before)["last_position"], deletion - 1)
         self.assertIn("omit one", self.lockstep("backup", "verify", file, *before, *until, code=2))
         self.assertIn("counted from 1", self.lockstep("backup", "verify", file, "--before", "0", code=2))

@@ -76,15 +76,14 @@ static int export_sql_write(struct past *past, const char *path)
     return EXIT_OK;
 }
 
-enum { FLAG_TO, FLAG_BEFORE, FLAG_UNTIL };
+enum { FLAG_TO, FLAG_BEFORE };
 
 static int export_sql_run(struct cli *cli)
 {
     static struct past past;
     const char *path = cli->values[FLAG_TO];
 
-    int code = replay_reject_until(cli, FLAG_UNTIL);
-    if (code == EXIT_OK) code = backup_path_check(cli, path);
+    int code = backup_path_check(cli, path);
     if (code != EXIT_OK) return code;
     if (strcmp(path, "-") == 0)
         return cli_fail(cli, EXIT_USAGE, "export sql", "name a file", "a database cannot go to standard output");
@@ -102,7 +101,6 @@ static int export_sql_run(struct cli *cli)
 static const struct cli_flag export_sql_flags[] = {
     [FLAG_TO] = {"to", "FILE", "the new database file; it must not exist"},
     [FLAG_BEFORE] = {"before", "POSITION|TIME", "export the state just before that command; default: the end"},
-    [FLAG_UNTIL] = {REPLAY_UNTIL_FLAG},
     {0},
 };
 
