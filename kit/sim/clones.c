@@ -75,10 +75,6 @@ static void clone_start(struct clones *clones, unsigned i)
     const struct node_owner owner = {.changed = clone_changed};
     if (sim_host_start(host, &options, &env, &owner, why) != 0) return;
     node_attach(host->node, host->transport);
-
-    /* The rule does not hold at the format level of 0.4. */
-    const struct storage_configuration *known = node_configuration_latest_or_joined(&host->node->replication);
-    if (known != NULL && known->configuration.format_level < NODE_DISPLACED_LEVEL) sim_host_crash(host, false);
 }
 
 /* Check what the clone tells its clients, and that it leads only after a confirmation. */

@@ -67,7 +67,7 @@ static bool sql_importer_call(struct sql_importer *importer, struct pb_import_sq
     return false;
 }
 
-/* Whether the node has rejected the last request as too large or unknown. Both have the same gRPC status. */
+/* Whether the node may have rejected the last request as too large. That has the gRPC status of an invalid one. */
 static bool sql_importer_is_invalid(const struct sql_importer *importer)
 {
     return importer->result.error == LOCKSTEP_EINVAL || importer->result.error == LOCKSTEP_ETOOBIG;
@@ -81,8 +81,7 @@ static int sql_importer_fail(struct sql_importer *importer)
     show_progress_end(&importer->shown_ns);
 
     if (sql_importer_is_invalid(importer))
-        return cli_fail(cli, EXIT_REFUSED, "import sql",
-                        "an import needs lockstep 0.5 on all nodes, and at least 8KiB for limits.command", "%s",
+        return cli_fail(cli, EXIT_REFUSED, "import sql", "an import needs at least 8KiB for limits.command", "%s",
                         result->text);
     if (result->error != 0) return cli_fail_result(cli, "import sql", result);
 

@@ -623,7 +623,7 @@ static inline const char *lockstep_json_string(struct lockstep_state *state, str
  * any result. lockstep drops that result, and runs the query again beside the commands, in a forked copy of the process.
  * lockstep_next() polls this for you, so only other long loops need it. After a loop over a range, check it before you
  * assert that the loop has seen every pair, or cache its result in a static variable.
- * Always false outside queries and tables(), and on nodes before 0.5. See also `should_return` in machine.h. */
+ * Always false outside queries and tables(). See also `should_return` in machine.h. */
 static inline bool lockstep_should_return(struct lockstep_state *state)
 {
     return LOCKSTEP_HAS(state->host, should_return) && state->host->should_return(state->host->context) != 0;

@@ -9,15 +9,11 @@
  * of leadership and changes of members all work. So do ticks, which an upgrade needs, and sessions do not expire. */
 #include "server/node/apply/reports.h"
 
-enum {
-    DISPUTE_FORMAT_LEVEL = 600,       /* an older build would keep serving as the leader */
-    STAYS_STOPPED_FORMAT_LEVEL = 700, /* an older build does not report whether it will be repaired */
-};
+constexpr uint32_t STAYS_STOPPED_FORMAT_LEVEL = 700; /* an older build does not report whether it will be repaired */
 
 static bool dispute_stops_calls(const struct apply *apply)
 {
-    const bool has_runtime = node_record(apply)->active.runtime.format != 0 || apply->options.trusts_hash;
-    return has_runtime && node_format_level(&apply->replication) >= DISPUTE_FORMAT_LEVEL;
+    return node_record(apply)->active.runtime.format != 0 || apply->options.trusts_hash;
 }
 
 /* The report by which a voter takes a side; NULL = it may still end up with any state. */

@@ -88,10 +88,9 @@ TEST(a_member_and_its_replacement_are_named_once)
     expect_words(warnings_of(2), "no majority agrees");
 }
 
-/* _i: 0 = the state machine is plain; 1 = the cluster has format level 500 */
-TEST_LOOP(calls_are_served_if_the_hash_or_an_older_build_may_be_to_blame, 0, 2)
+TEST(calls_are_served_if_the_hash_of_a_plain_state_machine_may_be_to_blame)
 {
-    begin_with((struct cluster_options){.trusts_hash = _i == 1, .format_level = _i == 1 ? 500 : 0});
+    begin_with((struct cluster_options){0});
     begin_dispute();
 
     expect_words(warnings_of(leader), "no majority agrees");
@@ -244,6 +243,17 @@ TEST_LOOP(chosen_state_survives_restarts_and_calls_wait_for_the_last_replacement
     power_cut_everywhere();
     expect_state_everywhere(position, state);
     ck_assert_uint_eq(node_cluster_id(cluster_node(cluster, kept)), cluster_id);
+}
+
+TEST(cluster_at_the_oldest_format_level_rejects_calls_and_has_the_same_way_out)
+{
+    begin_with((struct cluster_options){.trusts_hash = true, .format_level = FORMAT_LEVEL_OLDEST});
+    const log_position position = begin_dispute();
+    ck_assert(rejects(leader) && rejects(follower) && rejects(other));
+
+    const uint32_t kept = cluster_applied(cluster, leader, position);
+    keep_state_of(leader);
+    expect_state_everywhere(position, kept);
 }
 
 /* Members notice at different times that another one has stopped, so they seem to reach different voters (D7). */
