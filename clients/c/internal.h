@@ -7,7 +7,12 @@
  * search.c     looks for a new leader while the leader is silent
  * members.c    follows changes of membership
  * session.c    sessions, and the numbers of commands
- * operation.c  a request with one answer: attempts, retries, deadlines, results
+ * request.c    starts proposals, queries and raw calls
+ * operation.c  a request with one answer: its states, its start and its end
+ * attempt.c    sends the waiting operations
+ * answer.c     the end of an attempt: a result, a retry or a deferred reply
+ * deadline.c   pauses, silent nodes and deadlines
+ * reroute.c    moves operations between shards
  * service.c    calls to the methods of the state machine's own service
  * batch.c      sends several such calls in one call of Batch
  * keys.c       the idempotency keys that an application passes

@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 lib_client = static_library(
   'lockstep-client',
+  'answer.c',
+  'attempt.c',
   'batch.c',
   'client.c',
+  'deadline.c',
   'endpoint.c',
   'heap.c',
   'identity.c',
@@ -11,6 +14,8 @@ lib_client = static_library(
   'members.c',
   'open.c',
   'operation.c',
+  'request.c',
+  'reroute.c',
   'search.c',
   'service.c',
   'session.c',

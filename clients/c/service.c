@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service.c - calls to the methods of a state machine's own gRPC service. Thread: the owner's.
  *
- * Such a call is a proposal with an idempotency key and its own path, so operation.c retries it by the same rules (C1
+ * Such a call is a proposal with an idempotency key and its own path, so answer.c retries it by the same rules (C1
  * and C2). Only the end of an attempt is read differently: a handler may return any status, so the trailers must say
  * whether an error is the node's. The client does not know which methods are queries, and treats all as commands. */
 #include <inttypes.h>
@@ -86,7 +86,7 @@ static void service_end_with_answer(struct operation *operation, const struct gr
     operation_end(operation, &result, NULL);
 }
 
-/* Translate an error of the node or of the connection into the terms of operation.c. */
+/* Translate an error of the node or of the connection into the terms of answer.c. */
 static void service_read_failure(struct operation *operation, const struct grpc_client_result *end, struct attempt *ret)
 {
     attempt_read(end, ret);

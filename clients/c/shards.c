@@ -7,7 +7,7 @@
  *
  * The application's client is the *root*. Before its first request for an entity, it asks any of its nodes for the map;
  * that needs no leader. The client of a shard is an ordinary client with its own endpoints and session, but shares the
- * root's epoll set, and is polled and closed with the root. operation.c moves an operation from one client to another,
+ * root's epoll set, and is polled and closed with the root. reroute.c moves an operation from one client to another,
  * but only if that cannot apply a command twice (C9). */
 #include <inttypes.h>
 #include <stdio.h>
