@@ -191,8 +191,10 @@ void attempt_failed(struct operation *operation, const struct attempt *failed, b
     struct retry_plan plan = attempt_plan_retry(operation, failed, from_server);
     operation->retry_after_ms = failed->retry_after_ms;
     if (operation->ret_key_window_ms != NULL) *operation->ret_key_window_ms = failed->key_window_ms;
-    if (from_server && (plan.again || error_is_transient(failed->error)))
-        text_format(operation->at->cause, sizeof operation->at->cause, "%s", failed->text);
+    if (from_server && (plan.again || error_is_transient(failed->error))) {
+        endpoint_note_cause(operation->at, operation_cause_owner(operation), failed->text);
+        text_format(operation->failure, sizeof operation->failure, "%s", failed->text);
+    }
 
     if (!plan.again) {
         operation_fail(operation, plan.error, plan.may_be_applied, failed->text);

@@ -48,6 +48,7 @@ static void attempt_mark_sent(struct operation *operation, struct endpoint *endp
 
     TAILQ_REMOVE(&client->waiting, operation, link);
     operation->at = endpoint;
+    operation->failure[0] = 0;
     operation->state = OPERATION_SENT;
     operation->attempts++;
     if (operation->service.is_unary) endpoint->service_calls++;
@@ -138,7 +139,7 @@ static void end_unreachable(struct lockstep_client *client)
     for (;;) {
         struct operation *operation = first_unsent(client, all_failed_ns);
         if (operation == NULL) break;
-        operation_fail(operation, error, false, lockstep_client_trouble(client));
+        operation_fail(operation, error, false, endpoint_causes_of(operation));
     }
 }
 

@@ -24,7 +24,7 @@ static void attempt_check_silence(struct operation *operation, uint64_t now_ns)
 
     struct attempt failed = {.error = LOCKSTEP_EUNKNOWN};
     snprintf(failed.text, sizeof failed.text, "nothing was heard for %" PRIu32 " ms", operation->quiet_ms);
-    snprintf(operation->at->cause, sizeof operation->at->cause, "%s", failed.text);
+    endpoint_note_cause(operation->at, CAUSE_OF_NODE, failed.text);
     attempt_cancel(operation);
     endpoint_redirect(operation->at, (struct slice){NULL, 0});
     attempt_failed(operation, &failed, false);
@@ -58,6 +58,16 @@ static int unnumbered_error(const struct client_session *session)
     return error == LOCKSTEP_EUNKNOWN ? LOCKSTEP_EUNAVAILABLE : error;
 }
 
+/* Whether the operation was never sent, because the session's window or the connection is full of earlier calls. */
+static bool operation_is_held_back(const struct operation *operation)
+{
+    const struct lockstep_client *client = operation->client;
+    if (operation->state == OPERATION_UNNUMBERED) return client->session.state == SESSION_OPEN;
+
+    return operation->service.is_unary && operation->attempts == 0 &&
+           client->endpoints[client->current].service_calls == CLIENT_SERVICE_CALLS_MAX;
+}
+
 /* End the operation with an error that names the thing it was waiting for. */
 static void operation_deadline_passed(struct operation *operation)
 {
@@ -73,14 +83,14 @@ static void operation_deadline_passed(struct operation *operation)
 
     if (operation->state == OPERATION_SENT) {
         snprintf(text, sizeof text, "no answer within %" PRIu32 " ms", operation->deadline_ms);
-        snprintf(operation->at->cause, sizeof operation->at->cause, "%s", text);
+        endpoint_note_cause(operation->at, operation_cause_owner(operation), text);
         operation_fail(operation, LOCKSTEP_ETIMEDOUT, true, text);
         return;
     }
 
     /* The operation was waiting for the shard map, so the cause is whatever kept the map from arriving. */
     if (operation->awaits_map && operation->hops == 0 && !operation->may_be_applied) {
-        const char *trouble = lockstep_client_trouble(client);
+        const char *trouble = endpoint_causes_of(operation);
         operation_fail(operation, client->has_met ? LOCKSTEP_EUNAVAILABLE : endpoint_all_failed_error(client), false,
                        trouble[0] != 0 ? trouble : "no node has answered in time");
         return;
@@ -99,10 +109,19 @@ static void operation_deadline_passed(struct operation *operation)
     int error = operation->last_error;
     if (operation->state == OPERATION_UNNUMBERED) error = unnumbered_error(&client->session);
     if (operation->may_be_applied) error = LOCKSTEP_ETIMEDOUT;
-    if (error == 0) error = endpoint_all_failed_error(client);
+    const bool is_held_back = operation_is_held_back(operation);
+    if (error == 0) error = is_held_back ? LOCKSTEP_EFULL : endpoint_all_failed_error(client);
 
-    const char *trouble = lockstep_client_trouble(client);
-    if (trouble[0] == 0) {
+    /* A proposal that waits for a session has made no attempt, so it reports those of OpenSession. */
+    const struct operation *opening = client->session.state != SESSION_OPEN ? client->session.asking : NULL;
+    const bool awaits_session = operation->state == OPERATION_UNNUMBERED && opening != NULL;
+    const char *trouble = endpoint_causes_of(awaits_session ? opening : operation);
+
+    if (trouble[0] == 0 && is_held_back) {
+        snprintf(text, sizeof text, "not sent within %" PRIu32 " ms, because too many earlier calls were running",
+                 operation->deadline_ms);
+        trouble = text;
+    } else if (trouble[0] == 0) {
         snprintf(text, sizeof text, "no %s within %" PRIu32 " ms",
                  operation->may_be_applied ? "answer" : "connection was ready", operation->deadline_ms);
         trouble = text;

@@ -201,11 +201,17 @@ static void call_end(void *endpoint, struct grpc_client_call *call, const struct
     if (owner->end != NULL) owner->end(owner, endpoint, result);
 }
 
+void endpoint_note_cause(struct endpoint *endpoint, uint64_t owner, const char *text)
+{
+    text_format(endpoint->cause, sizeof endpoint->cause, "%s", text);
+    endpoint->cause_owner = owner;
+}
+
 void endpoint_drain(struct endpoint *endpoint)
 {
     endpoint->draining = true;
     endpoint->client->fresh = true; /* streams and watches leave in the next iteration */
-    snprintf(endpoint->cause, sizeof endpoint->cause, "connection: the node is going away");
+    endpoint_note_cause(endpoint, CAUSE_OF_NODE, "connection: the node is going away");
 }
 
 static void codec_draining(void *owner)
@@ -254,6 +260,7 @@ void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cau
 {
     bool dialled = endpoint->state != ENDPOINT_READY;
     snprintf(endpoint->cause, sizeof endpoint->cause, "%s: %.1000s", phase, cause);
+    endpoint->cause_owner = CAUSE_OF_NODE;
     endpoint->handshake_failed = false;
 
     /* Only failed dials back off. An established connection that breaks may be dialled again immediately. */
@@ -763,7 +770,8 @@ bool client_has_memory(const struct lockstep_client *client)
     return client->requests.bytes < client->options.memory_bytes_max / 3;
 }
 
-const char *lockstep_client_trouble(struct lockstep_client *client)
+/* List the causes that concern the operation, or all causes if it is NULL. */
+static const char *endpoint_list_causes(struct lockstep_client *client, const struct operation *operation)
 {
     const char *previous = "";
     client->trouble[0] = 0;
@@ -772,13 +780,33 @@ const char *lockstep_client_trouble(struct lockstep_client *client)
     for (const struct lockstep_client *c = client; c != NULL; c = client->root == NULL ? c->next_shard : NULL)
         for (uint32_t i = 0; i < c->endpoint_count; i++) {
             const struct endpoint *e = &c->endpoints[i];
-            if (e->cause[0] == 0) continue;
+            const char *failure = operation != NULL && operation->at == e ? operation->failure : "";
+            if (failure[0] != 0) {
+                text_append(client->trouble, sizeof client->trouble, "%s%s: %s", previous[0] != 0 ? "; " : "",
+                            e->address, failure);
+                previous = failure;
+            }
+
+            const bool is_relevant =
+                operation == NULL || e->cause_owner == CAUSE_OF_NODE || e->cause_owner == operation->id;
+            if (!is_relevant || e->cause[0] == 0 || strcmp(e->cause, failure) == 0) continue;
+
             bool repeats = e->handshake_failed && strcmp(e->cause, previous) == 0; /* these sentences are long */
             text_append(client->trouble, sizeof client->trouble, "%s%s: %s", previous[0] != 0 ? "; " : "", e->address,
                         repeats ? "the same" : e->cause);
             previous = e->cause;
         }
     return client->trouble;
+}
+
+const char *lockstep_client_trouble(struct lockstep_client *client)
+{
+    return endpoint_list_causes(client, NULL);
+}
+
+const char *endpoint_causes_of(const struct operation *operation)
+{
+    return endpoint_list_causes(operation->client, operation);
 }
 
 int endpoint_start_call(struct endpoint *endpoint, const char *path, uint64_t timeout_ns, const struct grpc_pair *pairs,

@@ -143,7 +143,11 @@ struct endpoint {
     uint8_t *out; /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
     size_t out_at, out_end;
     char cause[CLIENT_WHY_BYTES_MAX]; /* the current problem, human-readable. "" = none is known */
+    uint64_t cause_owner;             /* the id of the operation that `cause` concerns, or a CAUSE_OF_ constant */
 };
+
+constexpr uint64_t CAUSE_OF_NODE = 0;            /* the cause concerns every call to the endpoint */
+constexpr uint64_t CAUSE_OF_STREAM = UINT64_MAX; /* it concerns only a stream or a watch */
 
 typedef void call_answer_handler(void *owner, struct endpoint *from, const uint8_t *bytes, size_t n);
 typedef void call_end_handler(void *owner, struct endpoint *from, const struct grpc_client_result *result);
@@ -182,6 +186,7 @@ struct operation {
     struct call_owner owner;
     TAILQ_ENTRY(operation) link; /* in the list of the states UNNUMBERED, WAITING and FREE */
     struct lockstep_client *client;
+    uint64_t id; /* from 1; unique among the operations of a root and its shards */
     enum rpc rpc;
     const char *path; /* of a method outside proto/rpc.h; NULL = the path of `rpc` */
     bool raw;         /* the result's reply is the encoded response */
@@ -264,6 +269,8 @@ struct operation {
     void *context;
     uint8_t small[192]; /* holds a short answer, which saves an allocation */
     char key[LOCKSTEP_IDEMPOTENCY_KEY_BYTES_MAX];
+    char failure
+        [LOCKSTEP_TEXT_BYTES_MAX]; /* unless `at` is NULL: why that node has failed the attempt; "" = it has not */
 };
 
 TAILQ_HEAD(operation_list, operation);
@@ -409,6 +416,7 @@ struct lockstep_client {
     uint32_t heap_count;
     uint32_t heap_capacity;
     uint32_t running, internal; /* all running operations; those among them that the library itself started */
+    uint64_t last_operation_id; /* only of a root */
     LIST_HEAD(, lockstep_stream) streams;
     struct lockstep_watch *watches;
     uint32_t watch_count;
@@ -507,6 +515,13 @@ struct endpoint *endpoint_learn(struct lockstep_client *client, const char *addr
 
 /* Close the connection, if there is one, and remember the cause. All calls on the connection end. */
 void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cause, uint64_t now_ns);
+
+/* Set the endpoint's current problem. For `owner`, see cause_owner in struct endpoint. */
+void endpoint_note_cause(struct endpoint *endpoint, uint64_t owner, const char *text);
+
+/* Like lockstep_client_trouble(), but only with the causes that concern this operation. It always has the reason for
+ * which a node has failed the operation's last attempt, even if that node has served other calls since. */
+const char *endpoint_causes_of(const struct operation *operation);
 
 /* Start no new calls on this connection. */
 void endpoint_drain(struct endpoint *endpoint);

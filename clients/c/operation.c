@@ -114,6 +114,7 @@ int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request
     memset(operation, 0, offsetof(struct operation, small));
     operation->owner = (struct call_owner){operation_answer, operation_call_end};
     operation->client = client;
+    operation->id = ++client_root(client)->last_operation_id;
     operation->rpc = rpc;
     operation->internal = internal;
     operation->is_for_leader = rpc_is(rpc, RPC_FORWARDED);

@@ -32,6 +32,13 @@ static inline bool operation_minds_silence(const struct operation *operation)
     return operation_is_repeatable(operation) || operation->service.respond != NULL;
 }
 
+/* Whom a failure of the operation concerns. Other operations wait for the library's own requests, such as OpenSession,
+ * so they may report those failures as their own. */
+static inline uint64_t operation_cause_owner(const struct operation *operation)
+{
+    return operation->internal && !operation_appends(operation) ? CAUSE_OF_NODE : operation->id;
+}
+
 /* --- operation.c --- */
 
 /* Queue the operation, so that the next operation_place() sends it. */

@@ -247,8 +247,10 @@ static void stream_located(void *context, const struct lockstep_result *result, 
     /* Follow the first redirect immediately. More redirects mean that the nodes disagree, so give them time to
      * agree. */
     bool immediately = status->leader_client[0] != 0 && stream->pause_ms == 0;
-    if (status->leader_client[0] == 0)
+    if (status->leader_client[0] == 0) {
         snprintf(endpoint->cause, sizeof endpoint->cause, "no leader is known (%s)", status->role);
+        endpoint->cause_owner = CAUSE_OF_NODE;
+    }
     (void)endpoint_learn(stream->client, status->leader_client, status->cluster_id);
     endpoint_redirect(endpoint, slice_of(status->leader_client));
     /* client_may_be_forwarded() looks at the leader that endpoint_redirect() has just stored */
@@ -282,7 +284,7 @@ static bool stream_give_up(struct lockstep_stream *stream, uint64_t now_ns)
         return false;
     }
 
-    snprintf(stream->at->cause, sizeof stream->at->cause, "%s", text);
+    endpoint_note_cause(stream->at, CAUSE_OF_STREAM, text);
     grpc_client_cancel(stream->call);
     endpoint_redirect(stream->at, (struct slice){NULL, 0});
     stream_lose_call(stream, late ? LOCKSTEP_ETIMEDOUT : LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, text, false);
@@ -530,7 +532,7 @@ static void stream_call_end(void *owner, struct endpoint *from, const struct grp
     }
 
     if (result->from_server) {
-        text_format(stream->at->cause, sizeof stream->at->cause, "%s", attempt.text);
+        endpoint_note_cause(stream->at, CAUSE_OF_STREAM, attempt.text);
         endpoint_redirect(stream->at, attempt.leader);
     }
 

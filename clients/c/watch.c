@@ -190,7 +190,7 @@ static void watch_move(struct lockstep_watch *watch, int error, const char *text
 {
     if (watch->call != NULL) grpc_client_cancel(watch->call);
     watch->call = NULL;
-    if (watch->at->state == ENDPOINT_READY) text_format(watch->at->cause, sizeof watch->at->cause, "%s", text);
+    if (watch->at->state == ENDPOINT_READY) endpoint_note_cause(watch->at, CAUSE_OF_STREAM, text);
     endpoint_redirect(watch->at, (struct slice){NULL, 0});
     watch_pause(watch, error, text);
 }

@@ -9,6 +9,7 @@ The first word of a request selects the outcome. A request is applied once for i
     reject N         refused by the handler with code N
     denied, revoked  PERMISSION_DENIED, with and without the trailer not-appended
     full X           the first copy is rejected by a busy node
+    busy X, lost X   every copy is rejected by a busy node, or ends as UNAVAILABLE, with the message X
     unbuffered       RESOURCE_EXHAUSTED in a batch, as for a response that the node cannot buffer
     lost1, hang1     applied; the first copy is answered UNAVAILABLE, or never
     hang             never answered
@@ -80,6 +81,12 @@ class Service:
                 return self.result(StatusCode.PERMISSION_DENIED)
             case b"full" if is_first:
                 return self.result(StatusCode.RESOURCE_EXHAUSTED, outcome="not-appended", retry_after_ms=5)
+            case b"busy":
+                return self.result(
+                    StatusCode.RESOURCE_EXHAUSTED, message=rest.decode(), outcome="not-appended", retry_after_ms=1000
+                )
+            case b"lost":
+                return self.result(StatusCode.UNAVAILABLE, message=rest.decode(), retry_after_ms=1000)
             case b"unbuffered" if how == b"batched":
                 return self.result(StatusCode.RESOURCE_EXHAUSTED)
             case b"lost1" | b"hang1" if is_first:

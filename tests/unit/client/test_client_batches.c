@@ -266,6 +266,49 @@ TEST(connection_carries_as_many_calls_as_without_batches_and_the_others_are_not_
     }
 }
 
+/* Wait until the node has answered every attempt that was sent. The clock stands still meanwhile. */
+static void batches_wait_for_attempts(void)
+{
+    ck_assert_int_eq(lockstep_client_poll(client, 0), 0);
+    UNIT_WAIT_UNTIL(client->endpoints[0].service_calls == 0, (void)lockstep_client_poll(client, 0));
+}
+
+TEST_LOOP(rejected_call_reports_its_own_reason_whatever_happens_to_later_calls, 0, 3)
+{
+    static const char *const later[] = {"how", "busy another quota", "lost it may have been applied"};
+    ck_assert(batches_are_sent());
+
+    const struct outcome *busy =
+        batches_start((struct lockstep_unary_request){.request = "busy overloaded", .deadline_ms = 500});
+    batches_wait_for_attempts();
+    batches_call(later[_i]);
+    batches_wait_for_attempts();
+    ck_assert_uint_eq(busy->callbacks, 0);
+
+    char expected[LOCKSTEP_TEXT_BYTES_MAX];
+    text_format(expected, sizeof expected, "%s: overloaded", client->endpoints[0].address);
+    POLL_UNTIL(client, busy->callbacks == 1);
+    ck_assert(busy->result.error == LOCKSTEP_EFULL && busy->result.fate == LOCKSTEP_NOT_APPENDED);
+    ck_assert_str_eq(busy->text, expected);
+}
+
+TEST(unsent_call_does_not_report_the_timeout_of_another_call)
+{
+    const struct outcome *sent = batches_start((struct lockstep_unary_request){.request = "hang", .deadline_ms = 100});
+    while (started <= CLIENT_SERVICE_CALLS_MAX) batches_call("hang");
+    const struct outcome *unsent = batches_start((struct lockstep_unary_request){.request = "how", .deadline_ms = 200});
+    POLL_UNTIL(client, seen("hang") == CLIENT_SERVICE_CALLS_MAX);
+
+    clock_advance_ms(100);
+    POLL_UNTIL(client, seen("hang") > CLIENT_SERVICE_CALLS_MAX);
+    ck_assert_str_eq(sent->text, "no answer within 100 ms");
+
+    clock_advance_ms(100);
+    POLL_UNTIL(client, unsent->callbacks == 1);
+    ck_assert_str_eq(unsent->text, "not sent within 200 ms, because too many earlier calls were running");
+    ck_assert(unsent->result.error == LOCKSTEP_EFULL && unsent->result.fate == LOCKSTEP_NOT_APPENDED);
+}
+
 TEST(batch_keeps_within_the_limits_of_calls_and_bytes)
 {
     static char large[20000] = "how ";
