@@ -102,6 +102,14 @@ static bool client_batch_result_is_too_large(const struct grpc_client_result *en
            attempt_trailer(end, "lockstep-retry-after-ms").size == 0;
 }
 
+/* Whether the node may have rejected the call only because it came in a batch, as it does with a streaming method. A
+ * malformed request gets the same status, and is then rejected once more. */
+static bool client_batch_result_is_unsupported(const struct grpc_client_result *end)
+{
+    return end->status == GRPC_INVALID_ARGUMENT && attempt_trailer(end, "lockstep-cause").size == 0 &&
+           slice_equals(attempt_trailer(end, "lockstep-outcome"), client_batch_not_appended.value);
+}
+
 /* End the operation's attempt as the codec would end a call of its own. This may run the application's callback. */
 static void client_batch_deliver(struct client_batch *batch, struct operation *operation, struct pb_batch_result result)
 {
@@ -115,6 +123,11 @@ static void client_batch_deliver(struct client_batch *batch, struct operation *o
     if (client_batch_result_is_too_large(&end)) {
         client_batch_pause(batch, CLIENT_BATCH_LARGE_PAUSE_MS);
         client_batch_dismiss(batch, operation, true);
+        return;
+    }
+
+    if (client_batch_result_is_unsupported(&end)) {
+        client_batch_dismiss(batch, operation, false);
         return;
     }
 

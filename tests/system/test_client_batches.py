@@ -33,6 +33,10 @@ CALL_RESULTS = {
     b"ok": {"response": b"deposited"},
     b"no": {"status": EXHAUSTED, "trailers": [{"name": "lockstep-outcome", "value": "refused"}]},
     b"too-large": {"status": EXHAUSTED},
+    b"unsupported": {
+        "status": grpc.StatusCode.INVALID_ARGUMENT.value[0],
+        "trailers": [{"name": "lockstep-outcome", "value": "not-appended"}],
+    },
 }
 ANSWERS = {"rejected": "reject", "oversized": "x" * 20_000}  # by the name of the job
 ASK_RESPONSES = {
@@ -239,6 +243,13 @@ class CallBatches(WithFakes):
         self.wait(is_left_behind)
         slow, quick = client.fake.batched[-2:]
         self.assertTrue(slow.timeout_ms <= 100 < quick.timeout_ms)
+
+    @behaviour
+    def test_a_call_that_a_batch_cannot_carry_ends_as_it_does_alone(self, client):
+        self.assertEqual(queries_together(client, "unsupported", "a"), ["alone", "batched"])
+
+        client.fake.script = [DENIED]
+        self.assertEqual(keyed_together(client, "unsupported", "a"), ["Denied", "batched"])
 
     @behaviour
     def test_a_node_that_knows_no_batches_gets_each_call_alone(self, client):

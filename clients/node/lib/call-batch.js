@@ -38,9 +38,14 @@ function endOf({ status, message, trailers: pairs }) {
   for (const { name, value } of pairs) trailers[name] = value;
 
   // The node must buffer a batched response, whereas it can send a large one in parts to a call that is alone.
-  const isUnbatched =
+  const isTooLarge =
     status === Status.RESOURCE_EXHAUSTED && Object.keys(trailers).every((name) => name === 'lockstep-cluster-id');
-  return { status, why: pb.bufferOf(message).toString(), trailers, isUnbatched };
+
+  // A batch cannot carry a streaming method. A malformed request gets the same status, and is then rejected once more.
+  const isUnsupported =
+    status === Status.INVALID_ARGUMENT && trailers['lockstep-outcome'] === 'not-appended' && !trailers['lockstep-cause'];
+
+  return { status, why: pb.bufferOf(message).toString(), trailers, isUnbatched: isTooLarge || isUnsupported };
 }
 
 /** A unary call in a batch. It is read like a Call. */

@@ -38,7 +38,16 @@ def _end_of(result: pb.Message) -> Failure:
 
     # The node must buffer a batched response, whereas it can send a large one in parts to a call that is alone.
     is_too_large = result.status == Status.RESOURCE_EXHAUSTED and trailers.keys() <= {"lockstep-cluster-id"}
-    return (Unbatched if is_too_large else Failure)(result.status, result.message.decode(errors="replace"), trailers)
+
+    # A batch cannot carry a streaming method. A malformed request gets the same status, and is then rejected once more.
+    is_unsupported = (
+        result.status == Status.INVALID_ARGUMENT
+        and trailers.get("lockstep-outcome") == "not-appended"
+        and "lockstep-cause" not in trailers
+    )
+
+    kind = Unbatched if is_too_large or is_unsupported else Failure
+    return kind(result.status, result.message.decode(errors="replace"), trailers)
 
 
 class BatchedCall:

@@ -11,6 +11,8 @@ The first word of a request selects the outcome. A request is applied once for i
     full X           the first copy is rejected by a busy node
     busy X, lost X   every copy is rejected by a busy node, or ends as UNAVAILABLE, with the message X
     unbuffered       RESOURCE_EXHAUSTED in a batch, as for a response that the node cannot buffer
+    streaming X      like X, except that a batch cannot carry it
+    malformed        INVALID_ARGUMENT with the trailer not-appended
     lost1, hang1     applied; the first copy is answered UNAVAILABLE, or never
     hang             never answered
 The order `batches MODE` selects what happens to a batch:
@@ -89,6 +91,10 @@ class Service:
                 return self.result(StatusCode.UNAVAILABLE, message=rest.decode(), retry_after_ms=1000)
             case b"unbuffered" if how == b"batched":
                 return self.result(StatusCode.RESOURCE_EXHAUSTED)
+            case b"streaming" if how == b"alone":
+                return self.answer(self.pb.BatchCall(request=rest, idempotency_key=call.idempotency_key), how)
+            case b"streaming" | b"malformed":
+                return self.result(StatusCode.INVALID_ARGUMENT, message=how.decode(), outcome="not-appended")
             case b"lost1" | b"hang1" if is_first:
                 self.apply(call, b"once")
                 return self.result(StatusCode.UNAVAILABLE) if word == b"lost1" else None

@@ -149,6 +149,21 @@ TEST(failed_call_is_retried_alone_with_its_key) /* C2 */
     ck_assert(batches_are_sent());
 }
 
+TEST(call_that_a_batch_cannot_carry_ends_as_it_does_alone)
+{
+    const struct outcome *served = batches_call("streaming how"), *denied = batches_call("streaming denied");
+    const struct outcome *malformed = batches_call("malformed"), *other = batches_call("how");
+    batches_wait();
+
+    batches_check_reply(served, "alone");
+    ck_assert(denied->result.error == LOCKSTEP_EDENIED && denied->result.fate == LOCKSTEP_NOT_APPENDED);
+    ck_assert(malformed->result.error == LOCKSTEP_EINVAL && malformed->result.fate == LOCKSTEP_NOT_APPENDED);
+    ck_assert_int_eq(seen("malformed"), 2);
+
+    batches_check_reply(other, "batched");
+    ck_assert(batches_are_sent());
+}
+
 TEST(rejected_batch_has_applied_nothing_and_its_calls_are_sent_alone_without_a_pause) /* C1 */
 {
     static const char *const modes[] = {"unimplemented", "over-quota"};
