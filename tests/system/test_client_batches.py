@@ -251,6 +251,14 @@ class CallBatches(WithFakes):
         client.fake.script = [DENIED]
         self.assertEqual(keyed_together(client, "unsupported", "a"), ["Denied", "batched"])
 
+    def test_a_query_that_ends_in_the_queue_is_not_sent_and_the_others_still_share_a_batch(self):
+        """Node.js accepts no timeout of 0, so its offline.js tests the queue itself."""
+        for client in self.clients:
+            if client.driver.language != "node":
+                outcomes = client.query_together(calls=[{"query": "a", "timeout": 0}, {"query": "b"}, {"query": "c"}])
+                self.assertEqual(outcomes, ["Unavailable", "batched", "batched"])
+                self.assertEqual(len(client.fake.batched), 2)
+
     @behaviour
     def test_a_node_that_knows_no_batches_gets_each_call_alone(self, client):
         client.fake.before_batch = lambda context: context.abort(grpc.StatusCode.UNIMPLEMENTED, "no such method")

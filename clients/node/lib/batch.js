@@ -10,9 +10,6 @@ const { Status } = require('./connection');
 const { Invalid, Skipped } = require('./errors');
 const pb = require('./pb');
 
-const BATCH_COMMANDS_MAX = 256;
-const BATCH_BYTES_MAX = 256 << 10; // well below the request limits of common proxies
-
 const METADATA = {
   // A full node would otherwise hold the commands back, and their outcomes would be unknown at the deadline.
   'lockstep-wait': 'no',
@@ -25,21 +22,6 @@ const METADATA = {
  * the log.
  * @typedef {pb.Message | Error | 'not applied' | 'unknown'} Fate
  */
-
-/**
- * How many of the first commands fit into a batch. A single command always fits.
- * @param {Uint8Array[]} commands
- */
-function batchLength(commands) {
-  let bytes = 0;
-  let count = 0;
-  for (const command of commands) {
-    bytes += command.length;
-    if (count === BATCH_COMMANDS_MAX || (count > 0 && bytes > BATCH_BYTES_MAX)) break;
-    count++;
-  }
-  return count;
-}
 
 /**
  * @param {pb.Message} result  a ProposeResult
@@ -93,4 +75,4 @@ async function sendBatch(cluster, connection, commands, options) {
   return commands.map((_, at) => fates[at] ?? 'unknown');
 }
 
-module.exports = { BATCH_COMMANDS_MAX, batchLength, sendBatch };
+exports.sendBatch = sendBatch;

@@ -5,13 +5,13 @@
 // Failure, so batches need no rules of their own for retries.
 'use strict';
 
+const { BATCH_BYTES_MAX, BatchQueue } = require('./batch-queue');
 const { Status, fullPath } = require('./connection');
 const pb = require('./pb');
 
+/** @import { Request } from './cluster' */
 /** @import { Connection, Failure } from './connection' */
 
-const CALLS_MAX = 256;
-const REQUEST_BYTES_MAX = 256 << 10; // well below the request limits of common proxies
 const RESPONSE_BYTES_MAX = 1 << 20; // beyond this, the calls are better off with a flow control window each
 const SILENCE_MS = 2000;
 
@@ -43,21 +43,28 @@ function endOf({ status, message, trailers: pairs }) {
 
   // A batch cannot carry a streaming method. A malformed request gets the same status, and is then rejected once more.
   const isUnsupported =
-    status === Status.INVALID_ARGUMENT && trailers['lockstep-outcome'] === 'not-appended' && !trailers['lockstep-cause'];
+    status === Status.INVALID_ARGUMENT &&
+    trailers['lockstep-outcome'] === 'not-appended' &&
+    !trailers['lockstep-cause'];
 
   return { status, why: pb.bufferOf(message).toString(), trailers, isUnbatched: isTooLarge || isUnsupported };
 }
 
 /** A unary call in a batch. It is read like a Call. */
 class BatchedCall {
-  #batch;
+  batch = /** @type {Batch | undefined} */ (undefined); // undefined while the call is queued
   #result = /** @type {pb.Message | undefined} */ (undefined);
   #first;
   #resolve = /** @type {(answer: Buffer | Failure) => void} */ (() => {});
 
-  /** @param {Batch} batch */
-  constructor(batch) {
-    this.#batch = batch;
+  /**
+   * @param {pb.Message} item  the fields of a BatchCall
+   * @param {Request} request
+   */
+  constructor(item, request) {
+    this.item = item;
+    this.payload = /** @type {Uint8Array} */ (item.request);
+    this.request = request;
     this.#first = /** @type {Promise<Buffer | Failure>} */ (
       new Promise((resolve) => {
         this.#resolve = resolve;
@@ -71,7 +78,7 @@ class BatchedCall {
   }
 
   end() {
-    this.#batch.release();
+    this.batch?.release();
   }
 
   /** @param {pb.Message} result */
@@ -89,52 +96,27 @@ class BatchedCall {
   }
 }
 
-/** The calls of one iteration of the event loop that have the same connection and metadata. */
+/** One call of Lockstep/Batch. */
 class Batch {
-  isShared = false;
-  #calls = /** @type {BatchedCall[]} */ ([]);
-  #items = /** @type {pb.Message[]} */ ([]); // the fields of each BatchCall
-  #openCalls = 0;
-  #requestBytes = 0;
-  #isClosed = false; // to further calls
+  #calls;
+  #openCalls;
   #carrier = /** @type {ReturnType<Connection['begin']> | undefined} */ (undefined);
 
   /**
    * @param {Connection} connection
-   * @param {Record<string, string>} metadata
+   * @param {BatchedCall[]} calls
    */
-  constructor(connection, metadata) {
+  constructor(connection, calls) {
     this.connection = connection;
-    setImmediate(() => this.#send(metadata));
-  }
-
-  /** @param {Uint8Array} request */
-  hasSpace(request) {
-    return (
-      !this.#isClosed && this.#calls.length < CALLS_MAX && this.#requestBytes + request.length <= REQUEST_BYTES_MAX
-    );
-  }
-
-  /** @param {pb.Message} item */
-  add(item) {
-    const call = new BatchedCall(this);
-    this.#calls.push(call);
-    this.#items.push(item);
-    this.#requestBytes += item.request.length;
-    this.#openCalls++;
-    this.isShared = this.#calls.length > 1;
-    return call;
+    this.#calls = calls;
+    this.#openCalls = calls.length;
+    for (const call of calls) call.batch = this;
   }
 
   /** A call has ended. The node can cancel only the whole batch, so that happens with the last of its calls. */
   release() {
     this.#openCalls--;
-    if (this.#openCalls > 0) return;
-
-    // The batcher keeps its newest batch, so drop the responses.
-    this.#isClosed = true;
-    this.#calls = [];
-    this.#endCarrier(false);
+    if (this.#openCalls === 0) this.#endCarrier(false);
   }
 
   /** @param {boolean} isAnswered */
@@ -144,20 +126,17 @@ class Batch {
   }
 
   /** @param {Record<string, string>} metadata */
-  async #send(metadata) {
+  async send(metadata) {
     const { connection } = this;
-    this.#isClosed = true;
-
-    // A request that has ended must not be sent any more.
-    const hasEndedCall = this.#openCalls < this.#calls.length;
-    if (this.#openCalls < 2 || hasEndedCall || connection.isRetired || !connection.hasSpace) {
+    if (this.#calls.length < 2 || connection.isRetired || !connection.hasSpace) {
       this.#failRemaining(UNSENT);
       return;
     }
 
     let failure;
     try {
-      this.#carrier = connection.begin('Lockstep/Batch', pb.encode('BatchRequest', { calls: this.#items }), metadata);
+      const request = pb.encode('BatchRequest', { calls: this.#calls.map(({ item }) => item) });
+      this.#carrier = connection.begin('Lockstep/Batch', request, metadata);
       failure = await this.#readResults(this.#carrier);
     } catch {
       failure = MALFORMED;
@@ -208,31 +187,55 @@ class Batch {
   }
 }
 
+/**
+ * The calls that have the same connection and metadata.
+ * @extends {BatchQueue<BatchedCall>}
+ */
+class CallQueue extends BatchQueue {
+  wasShared = false; // the last batch had several calls
+
+  /**
+   * @param {Connection} connection
+   * @param {Record<string, string>} metadata
+   */
+  constructor(connection, metadata) {
+    super((calls) => {
+      this.wasShared = calls.length > 1;
+      return new Batch(connection, calls).send(metadata);
+    });
+    this.connection = connection;
+  }
+}
+
 class CallBatcher {
   running = 0; // the attempts that may be batched, whether they are or not
-  #newest = /** @type {WeakMap<object, Batch>} */ (new WeakMap()); // by the object that has the metadata
+  #queues = /** @type {WeakMap<object, CallQueue>} */ (new WeakMap()); // by the object that has the metadata
 
   /**
    * Add a call to a batch. The caller must end() it. Returns undefined if the call should be sent alone.
    * @param {Connection} connection
    * @param {string} method
-   * @param {Uint8Array} request
+   * @param {Uint8Array} bytes
+   * @param {Request} request
    * @param {Record<string, string>} metadata
    * @param {number} timeoutMs
    * @param {string} [idempotencyKey]
    */
-  begin(connection, method, request, metadata, timeoutMs, idempotencyKey) {
-    if (request.length > REQUEST_BYTES_MAX / 2 || performance.now() < connection.batchesFrom) return undefined;
+  begin(connection, method, bytes, request, metadata, timeoutMs, idempotencyKey) {
+    if (bytes.length > BATCH_BYTES_MAX / 2 || performance.now() < connection.batchesFrom) return undefined;
 
     // A lone call does not wait for the end of the loop's iteration, unless its predecessor had company.
-    let batch = this.#newest.get(metadata);
-    if (this.running === 0 && !batch?.isShared) return undefined;
+    let queue = this.#queues.get(metadata);
+    if (this.running === 0 && !queue?.wasShared) return undefined;
 
-    if (batch?.connection !== connection || !batch.hasSpace(request)) {
-      batch = new Batch(connection, metadata);
-      this.#newest.set(metadata, batch);
+    if (queue?.connection !== connection) {
+      queue = new CallQueue(connection, metadata);
+      this.#queues.set(metadata, queue);
     }
-    return batch.add({ method: fullPath(method), request, timeoutMs, idempotencyKey });
+
+    const call = new BatchedCall({ method: fullPath(method), request: bytes, timeoutMs, idempotencyKey }, request);
+    queue.add(call);
+    return call;
   }
 }
 

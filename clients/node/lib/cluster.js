@@ -302,7 +302,7 @@ async function attempt(connection, method, bytes, request, metadata = NO_METADAT
   const { batcher } = request;
   request.batcher = undefined;
   const call =
-    batcher?.begin(connection, method, bytes, headers, timeoutMs, key) ??
+    batcher?.begin(connection, method, bytes, request, headers, timeoutMs, key) ??
     connection.begin(method, bytes, {
       'grpc-timeout': `${timeoutMs}m`,
       ...headers,

@@ -3,13 +3,14 @@
 // an unknown outcome can be retried. lockstep.proto has the rules for clients.
 'use strict';
 
-const { BATCH_COMMANDS_MAX, batchLength, sendBatch } = require('./batch');
+const { sendBatch } = require('./batch');
+const { BATCH_REQUESTS_MAX, BatchQueue, batchLength } = require('./batch-queue');
 const { Request, Stale } = require('./cluster');
 const { OutcomeUnknown } = require('./errors');
 const pb = require('./pb');
 
 /** @import { Fate } from './batch' */
-/** @typedef {{proposal: pb.Message, request: Request, resolve: (fate: Fate) => void}} Queued */
+/** @typedef {{payload: Uint8Array, proposal: pb.Message, request: Request, resolve: (fate: Fate) => void}} Queued */
 
 class Session {
   hasEnded = false;
@@ -17,7 +18,7 @@ class Session {
   #oldest = 1; // all commands before this seq have ended
   #running = /** @type {Set<number>} */ (new Set());
   #blocked = /** @type {Map<number, (value?: unknown) => void>} */ (new Map()); // by seq; see #release()
-  #queue = /** @type {Queued[]} */ ([]);
+  #queue = new BatchQueue((/** @type {Queued[]} */ batch) => this.#sendQueued(batch));
 
   /**
    * @param {import('./cluster').Cluster} cluster
@@ -120,19 +121,7 @@ class Session {
    * @returns {Promise<Fate>}
    */
   #enqueue(proposal, request) {
-    if (this.#queue.length === 0) setImmediate(() => this.#flush());
-    return new Promise((resolve) => this.#queue.push({ proposal, request, resolve }));
-  }
-
-  #flush() {
-    // A request that has ended was reported as not applied, so its command must never be sent.
-    const queue = this.#queue.filter(({ request }) => !request.isOver);
-    this.#queue = [];
-
-    while (queue.length > 0) {
-      const length = batchLength(queue.map(({ proposal }) => proposal.command));
-      this.#sendQueued(queue.splice(0, length));
-    }
+    return new Promise((resolve) => this.#queue.add({ payload: proposal.command, proposal, request, resolve }));
   }
 
   /** @param {Queued[]} batch */
@@ -165,7 +154,7 @@ class Session {
     const connection = this.cluster.leaderConnection();
     if (!connection || this.hasEnded || options.signal?.aborted) return [];
 
-    const candidates = commands.slice(start, start + Math.min(this.#freeSeqs, BATCH_COMMANDS_MAX));
+    const candidates = commands.slice(start, start + Math.min(this.#freeSeqs, BATCH_REQUESTS_MAX));
     const length = batchLength(candidates);
     if (length < 2) return [];
 

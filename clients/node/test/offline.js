@@ -8,6 +8,7 @@ const net = require('node:net');
 const { once } = require('node:events');
 const { test } = require('node:test');
 const { Client, Invalid, Unavailable, Worker } = require('lockstep-client');
+const { BatchQueue } = require('../lib/batch-queue');
 const { Request } = require('../lib/cluster');
 const pb = require('../lib/pb');
 const { parse, record: write } = require('../lib/wire');
@@ -23,6 +24,20 @@ test('a whole number is a bigint only beyond 2^53, and no text or double is take
   assert.deepEqual(parse(write(record)), record);
   // eslint-disable-next-line no-loss-of-precision -- the imprecise number is the subject
   assert.deepEqual(parse('[12345678901234567890.0,1e+16]'), [12345678901234567890, 1e16]);
+});
+
+test('a queue leaves out the requests that have ended, and keeps each batch within its limits', async () => {
+  const lengths = /** @type {number[]} */ ([]);
+  const queue = new BatchQueue((batch) => lengths.push(batch.length));
+  const add = (/** @type {number} */ bytes, isOver = false) =>
+    queue.add({ payload: Buffer.alloc(bytes), request: { isOver } });
+
+  add(1, true);
+  for (let count = 0; count < 258; count++) add(1);
+  add(300000);
+  add(1);
+  await new Promise(setImmediate);
+  assert.deepEqual(lengths, [256, 2, 1, 1]);
 });
 
 test('an idempotency key ages while the host is suspended', (t) => {

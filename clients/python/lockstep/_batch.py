@@ -9,17 +9,13 @@ package's loop.
 import asyncio
 import enum
 import time
-from collections.abc import Iterable
 from typing import NamedTuple, TypeAlias
 
-from . import _loop
 from . import _pb as pb
+from ._batch_queue import BatchQueue
 from ._cluster import Attempts, Cluster, attempt, had_no_effect
 from ._errors import Invalid, LockstepError, Skipped
 from ._grpc import Connection, Failure, Status
-
-BATCH_COMMANDS_MAX = 256
-BATCH_BYTES_MAX = 256 << 10  # well below the request limits of common proxies
 
 METADATA = (
     # A full node would otherwise hold the commands back, and their outcomes would be unknown at the deadline.
@@ -38,18 +34,6 @@ class Unanswered(enum.Enum):
 
 # What a batch did with a command: its ProposeResponse, its final error, or neither.
 Fate: TypeAlias = pb.Message | LockstepError | Unanswered
-
-
-def batch_length(commands: Iterable[bytes]) -> int:
-    """Return how many of the first commands fit into a batch. A single command always fits."""
-    size = 0
-    count = 0
-    for command in commands:
-        size += len(command)
-        if count == BATCH_COMMANDS_MAX or (count > 0 and size > BATCH_BYTES_MAX):
-            break
-        count += 1
-    return count
 
 
 def _fate_of(result: pb.Message, endpoint: str) -> Fate:
@@ -96,43 +80,29 @@ async def send_batch(cluster: Cluster, leader: Connection, proposals: list[pb.Me
 
 
 class _Queued(NamedTuple):
+    payload: bytes
     proposal: pb.Message
     attempts: Attempts
-    fate: asyncio.Future[Fate]
+    result: asyncio.Future[Fate]
 
 
-class Batcher:
-    """The commands of one loop iteration share a batch."""
-
+class CommandQueue(BatchQueue[_Queued]):
     def __init__(self, cluster: Cluster) -> None:
+        super().__init__()
         self._cluster = cluster
-        self._queue: list[_Queued] = []
 
-    def add(self, proposal: pb.Message, attempts: Attempts) -> asyncio.Future[Fate]:
-        if not self._queue:
-            _loop.spawn(self._flush())
-
+    def propose(self, command: bytes, proposal: pb.Message, attempts: Attempts) -> asyncio.Future[Fate]:
         fate = self._cluster.loop.create_future()
-        self._queue.append(_Queued(proposal, attempts, fate))
+        self.add(_Queued(command, proposal, attempts, fate))
         return fate
 
-    async def _flush(self) -> None:
-        # A request that has ended was reported as not applied, so its command must never be sent.
-        queue = [queued for queued in self._queue if not queued.fate.cancelled()]
+    async def _send(self, batch: list[_Queued]) -> None:
+        for queued, fate in zip(batch, await self._attempt(batch), strict=True):
+            if not queued.result.cancelled():
+                queued.result.set_result(fate)
 
-        length = batch_length(queued.proposal.command for queued in queue)
-        batch = queue[:length]
-        self._queue = queue[length:]
-        if self._queue:
-            _loop.spawn(self._flush())
-
-        fates = await self._send(batch)
-        for queued, fate in zip(batch, fates, strict=True):
-            if not queued.fate.cancelled():
-                queued.fate.set_result(fate)
-
-    async def _send(self, batch: list[_Queued]) -> list[Fate]:
-        # The caller of add() sends a command alone if no batch has applied it.
+    async def _attempt(self, batch: list[_Queued]) -> list[Fate]:
+        # The caller of propose() sends a command alone if no batch has applied it.
         leader = self._cluster.leader_connection()
         if not leader or len(batch) < 2:
             return [Unanswered.NOT_APPLIED] * len(batch)

@@ -9,12 +9,10 @@ import asyncio
 import time
 from typing import TypeAlias
 
-from . import _loop
 from . import _pb as pb
+from ._batch_queue import BATCH_BYTES_MAX, BatchQueue
 from ._grpc import UNSENT, Call, Connection, Failure, Status, full_path
 
-CALLS_MAX = 256
-REQUEST_BYTES_MAX = 256 << 10  # well below the request limits of common proxies
 RESPONSE_BYTES_MAX = 1 << 20  # beyond this, the calls are better off with a flow control window each
 SILENCE_SECONDS = 2.0
 
@@ -53,9 +51,14 @@ def _end_of(result: pb.Message) -> Failure:
 class BatchedCall:
     """A unary call in a batch. It is read like a Call."""
 
-    def __init__(self, batch: "_Batch") -> None:
-        self.result: asyncio.Future[pb.Message | Failure] = batch.connection.loop.create_future()
-        self._batch = batch
+    def __init__(self, connection: Connection, method: str, payload: bytes, timeout_ms: int, key: str | None) -> None:
+        self.method = method
+        self.payload = payload
+        self.timeout_ms = timeout_ms
+        self.key = key
+
+        self.result: asyncio.Future[pb.Message | Failure] = connection.loop.create_future()
+        self.batch: _Batch | None = None  # None while the call is queued
         self._has_read_response = False
 
     async def read(self, seconds: float, pings: bool = False) -> bytes:
@@ -71,59 +74,43 @@ class BatchedCall:
         return response
 
     def end(self) -> None:
-        """Release the call. The node can cancel only the whole batch, so that happens with the last of its calls."""
-        self._batch.open_calls -= 1
-        if self._batch.open_calls == 0:
-            self._batch.close()
+        if self.batch:
+            self.batch.release()
+            self.batch = None
 
 
 class _Batch:
-    """The calls of one loop iteration that have the same connection and metadata."""
+    """One call of Lockstep/Batch."""
 
-    def __init__(self, connection: Connection, metadata: Metadata) -> None:
-        self.connection = connection
-        self.open_calls = 0
+    def __init__(self, connection: Connection, calls: list[BatchedCall]) -> None:
+        self._connection = connection
+        self._calls = calls
+        self._open_calls = len(calls)
+        self._task = asyncio.current_task()
 
-        self._sending = _loop.spawn(self._send(metadata))
-        self._calls: list[BatchedCall] = []
-        self._call_count = 0
-        self._request = pb.BatchRequest()
-        self._request_bytes = 0
-        self._is_sent = False
+    def release(self) -> None:
+        """A call has ended. The node can cancel only the whole batch, so that happens with the last of its calls."""
+        self._open_calls -= 1
+        if self._open_calls == 0 and self._task:
+            self._task.cancel()
 
-    def is_shared(self) -> bool:
-        return self._call_count > 1
-
-    def has_space(self, request: bytes) -> bool:
-        is_closed = self._is_sent or self.open_calls < self._call_count
-        return (
-            not is_closed and self._call_count < CALLS_MAX and self._request_bytes + len(request) <= REQUEST_BYTES_MAX
-        )
-
-    def add(self, method: str, request: bytes, timeout_ms: int, key: str | None) -> BatchedCall:
-        self._request.calls.add(method=full_path(method), request=request, timeout_ms=timeout_ms, idempotency_key=key)
-        self._request_bytes += len(request)
-        self._calls.append(BatchedCall(self))
-        self._call_count += 1
-        self.open_calls += 1
-        return self._calls[-1]
-
-    def close(self) -> None:
-        """Cancel what is left, and drop the responses. The batcher keeps its newest batch."""
-        self._sending.cancel()
-        self._calls.clear()
-
-    async def _send(self, metadata: Metadata) -> None:
-        self._is_sent = True
-        connection = self.connection
-
-        # A request that has ended must not be sent any more.
-        has_ended_call = self.open_calls < self._call_count
-        if self._call_count < 2 or has_ended_call or connection.is_retired:
+    async def send(self, metadata: Metadata) -> None:
+        connection = self._connection
+        if len(self._calls) < 2 or connection.is_retired:
             self._fail_remaining(_unsent())
             return
 
-        call = connection.begin("Lockstep/Batch", self._request.SerializeToString(), metadata)
+        request = pb.BatchRequest()
+        for item in self._calls:
+            item.batch = self
+            request.calls.add(
+                method=full_path(item.method),
+                request=item.payload,
+                timeout_ms=item.timeout_ms,
+                idempotency_key=item.key,
+            )
+
+        call = connection.begin("Lockstep/Batch", request.SerializeToString(), metadata)
         try:
             await self._read_results(call)
         except Failure as failure:
@@ -134,13 +121,13 @@ class _Batch:
             connection.end(call)
 
     async def _read_results(self, call: Call) -> None:
-        results_left = self._call_count
+        results_left = len(self._calls)
         response_bytes = 0
         while results_left > 0:
             response = await call.read(SILENCE_SECONDS, pings=True)
             response_bytes += len(response)
             if response_bytes > RESPONSE_BYTES_MAX:
-                self.connection.batches_from = time.monotonic() + LARGE_PAUSE_SECONDS
+                self._connection.batches_from = time.monotonic() + LARGE_PAUSE_SECONDS
 
             for result in pb.decode_response("Lockstep/Batch", response).results:
                 results_left -= 1
@@ -153,7 +140,7 @@ class _Batch:
 
     def _fail(self, failure: Failure) -> None:
         """An older node, a proxy or a quota may reject only batches, so their status is not that of the calls."""
-        self.connection.batches_from = time.monotonic() + FAILED_PAUSE_SECONDS
+        self._connection.batches_from = time.monotonic() + FAILED_PAUSE_SECONDS
         if failure.outcome == "not-appended" or failure.status == Status.UNIMPLEMENTED:
             self._fail_remaining(_unsent())
         elif failure.status in (Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED):
@@ -167,23 +154,40 @@ class _Batch:
                 call.result.set_result(failure)
 
 
+class _CallQueue(BatchQueue[BatchedCall]):
+    """The calls that have the same connection and metadata."""
+
+    def __init__(self, connection: Connection, metadata: Metadata) -> None:
+        super().__init__()
+        self.connection = connection
+        self.was_shared = False  # the last batch had several calls
+        self._metadata = metadata
+
+    async def _send(self, batch: list[BatchedCall]) -> None:
+        self.was_shared = len(batch) > 1
+        await _Batch(self.connection, batch).send(self._metadata)
+
+
 class CallBatcher:
     def __init__(self) -> None:
         self.running = 0  # the attempts that may be batched, whether they are or not
-        self._newest: dict[Metadata, _Batch] = {}
+        self._queues: dict[Metadata, _CallQueue] = {}
 
     def begin(
         self, connection: Connection, method: str, request: bytes, metadata: Metadata, timeout_ms: int, key: str | None
     ) -> BatchedCall | None:
         """Add a call to a batch. The caller must end() it. Returns None if the call should be sent alone."""
-        if len(request) > REQUEST_BYTES_MAX // 2 or time.monotonic() < connection.batches_from:
+        if len(request) > BATCH_BYTES_MAX // 2 or time.monotonic() < connection.batches_from:
             return None
 
         # A lone call does not wait for the end of the loop iteration, unless its predecessor had company.
-        batch = self._newest.get(metadata)
-        if self.running == 0 and not (batch and batch.is_shared()):
+        queue = self._queues.get(metadata)
+        if self.running == 0 and not (queue and queue.was_shared):
             return None
 
-        if not batch or batch.connection is not connection or not batch.has_space(request):
-            batch = self._newest[metadata] = _Batch(connection, metadata)
-        return batch.add(method, request, timeout_ms, key)
+        if not queue or queue.connection is not connection:
+            queue = self._queues[metadata] = _CallQueue(connection, metadata)
+
+        call = BatchedCall(connection, method, request, timeout_ms, key)
+        queue.add(call)
+        return call

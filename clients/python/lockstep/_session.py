@@ -11,7 +11,8 @@ import contextlib
 
 from . import _loop
 from . import _pb as pb
-from ._batch import BATCH_COMMANDS_MAX, Batcher, Unanswered, batch_length, send_batch
+from ._batch import CommandQueue, Unanswered, send_batch
+from ._batch_queue import BATCH_REQUESTS_MAX, batch_length
 from ._cluster import FENCED, MOVED, PENDING, Attempts, Cluster, Stale
 from ._errors import LockstepError, OutcomeUnknown, Refused
 
@@ -65,7 +66,7 @@ class Proposer:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self._batcher = Batcher(cluster)
+        self._queue = CommandQueue(cluster)
         self._session: Session | None = None
         self._opening: asyncio.Event | None = None  # set when the attempt to open a session has ended
         self._asking = 0  # the calls of ask() in flight
@@ -146,7 +147,7 @@ class Proposer:
 
             # A lone command does not wait for others.
             if len(session.running) > 1:
-                fate = await self._batcher.add(proposal, attempts)
+                fate = await self._queue.propose(command, proposal, attempts)
                 if isinstance(fate, pb.ProposeResponse):
                     return fate
 
@@ -191,7 +192,7 @@ class Proposer:
         if not session or not leader:
             return []
 
-        candidates = commands[start : start + min(session.free_seqs(), BATCH_COMMANDS_MAX)]
+        candidates = commands[start : start + min(session.free_seqs(), BATCH_REQUESTS_MAX)]
         length = batch_length(candidates)
         if length < 2:
             return []
