@@ -4,15 +4,30 @@
  * fate, the error, the status, the code, the position, the key, the response in hexadecimal and the text.
  *
  * If a line begins with &, its call is only started. It runs together with the following ones, up to the next line
- * without &. Their answers come in any order. */
+ * without &. Their answers come in any order.
+ *
+ * The line ? asks how many gRPC calls the library has begun. The program links with --wrap=grpc_client_start. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"
 #include "lockstep/client.h"
+#include "proto/grpc/client.h"
 
 enum { LINE_BYTES_MAX = 512 };
+
+static uint64_t grpc_calls;
+
+typeof(grpc_client_start) __real_grpc_client_start, __wrap_grpc_client_start;
+
+int __wrap_grpc_client_start(struct grpc_client *client, const char *path, uint64_t timeout_ns,
+                             const struct grpc_pair *pairs, size_t pair_count, void *user,
+                             struct grpc_client_call **ret)
+{
+    grpc_calls++;
+    return __real_grpc_client_start(client, path, timeout_ns, pairs, pair_count, user, ret);
+}
 
 static void call_lines_print(void *, const struct lockstep_result *result, const struct lockstep_unary_details *details)
 {
@@ -32,6 +47,11 @@ int main(int argc, char **argv)
 
     setlinebuf(stdout);
     for (char line[LINE_BYTES_MAX]; fgets(line, sizeof line, stdin) != NULL;) {
+        if (line[0] == '?') {
+            printf("%" PRIu64 "\n", grpc_calls);
+            continue;
+        }
+
         const bool is_only_started = line[0] == '&';
         char *rest = NULL;
         const char *deadline = strtok_r(line, "& \n", &rest);

@@ -350,10 +350,9 @@ class Search(WithFakeLeaders):
 class RealNodes(ClientsCase):
     def test_clients_follow_the_leader_over_tls_and_send_it_batches(self):
         def sends_batches(client):
-            before = [node.metric("client_calls_total") for node in cluster.nodes]
+            received, sent = leader.metric("client_calls_total"), client.driver.grpc_calls()
             together(client, *["put a 1"] * 40)
-            calls = {node: node.metric("client_calls_total") - count for node, count in zip(cluster.nodes, before)}
-            return calls[leader] > 0 and sum(calls.values()) < 10
+            return leader.metric("client_calls_total") > received and client.driver.grpc_calls() - sent < 10
 
         cluster = self.cluster(nodes=3, sections=STEADY)
         cluster.identity = cluster.secure()
@@ -399,10 +398,10 @@ class RealNodes(ClientsCase):
             self.assertCountEqual(keyed.result(SECONDS), counts)
 
     def test_queries_and_the_answers_of_a_worker_share_calls_and_a_bad_answer_fails_alone(self):
-        def count_calls(action):
-            before = server.metric("client_calls_total")
+        def count_calls(driver, action):
+            before = driver.grpc_calls()
             action()
-            return server.metric("client_calls_total") - before
+            return driver.grpc_calls() - before
 
         def answer(worker, jobs):
             worker.finish_together(answers={job["id"]: ANSWERS.get(job["data"], "done") for job in jobs})
@@ -412,7 +411,7 @@ class RealNodes(ClientsCase):
             rounds.append(None)
             owner.propose_many(commands=[f"order chores {name}" for name in (*ANSWERS, *["good"] * 30)])
             jobs = [worker.next_job() for _ in range(32)]
-            return count_calls(lambda: answer(worker, jobs)) < 24
+            return count_calls(worker.driver, lambda: answer(worker, jobs)) < 24
 
         machine = build(COUNTERS, f"{self.directory}/counters.so")
         cluster = self.cluster(nodes=1, tls=True, machine=machine, sections={"limits": {"command": "16KiB"}})
@@ -434,16 +433,16 @@ class RealNodes(ClientsCase):
             self.assertEqual(counts, [str(30 * len(rounds)), "0", "0"] * 20)
 
         for client in self.clients:
-            self.wait(lambda: count_calls(lambda: query(client)) < 10)
+            self.wait(lambda: count_calls(client.driver, lambda: query(client)) < 10)
 
     def test_an_oversized_command_or_reply_does_not_affect_the_others(self):
         def batch_needs_no_retry(client):
-            calls_before = server.metric("client_calls_total")
+            calls_before = client.driver.grpc_calls()
             before = client.propose(command="put a 1")["position"]
             self.assertEqual(set(together(client, *["get large"] * 40)), {value})
             after = client.propose(command="put a 1")["position"]
 
-            is_batched = server.metric("client_calls_total") - calls_before < 10
+            is_batched = client.driver.grpc_calls() - calls_before < 10
             return is_batched and after - before == 42  # including the first command of together(), and the last `put`
 
         server = self.cluster(nodes=1, sections={"limits": {"command": "128KiB"}}).start().settled()

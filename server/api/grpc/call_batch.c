@@ -169,6 +169,9 @@ static void call_batch_message(struct call *carrier, const uint8_t *bytes, size_
         return;
     }
 
+    /* Each call can be rejected or expire, so each counts. The batch has been counted, and stands for the first. */
+    call_api(carrier)->counters.calls += request.calls.count - 1;
+
     for (struct pb_batch_call item; pb_next(&request.calls, &item);) {
         struct batched_call *batched = &batch->items[batch->item_count++];
         *batched = (struct batched_call){.carrier = carrier};

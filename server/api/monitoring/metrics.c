@@ -470,7 +470,7 @@ static void client_metrics(struct api *api, struct buffer *to)
     counter(to, "client_idle_closed_total", "Idle gRPC connections closed after a timeout.", c->closed_idle);
     counter(to, "client_deaf_closed_total",
             "Stalled client connections closed, with unread responses or an unfinished request.", c->closed_deaf);
-    counter(to, "client_calls_total", "Calls received, over gRPC or HTTP.", c->calls);
+    counter(to, "client_calls_total", "Calls received, over gRPC or HTTP. Each call of a batch counts.", c->calls);
     counter(to, "client_calls_rejected_total", "Calls that one of lockstep's own limits rejected.", c->rejected);
     counter(to, "client_calls_expired_total", "Calls whose deadline passed before they were answered.", c->expired);
     counter(to, "client_http_requests_total", "HTTP/1.1 requests received, including those for monitoring.",

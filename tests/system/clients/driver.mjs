@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // The driver of clients/node for test_clients.py. README.md has the protocol.
+import { subscribe } from 'node:diagnostics_channel';
 import { EventEmitter, on, once } from 'node:events';
 import readline from 'node:readline';
 import { Client, Worker } from 'lockstep-client';
@@ -23,7 +24,11 @@ const outcome = (found) => (found instanceof Error ? found.name : String(found.r
 const keepWatch = (name, watch, convert) =>
   void named.set(name, { watch, items: watch[Symbol.asyncIterator](), convert });
 
+let grpcCalls = 0;
+subscribe('http2.client.stream.created', () => grpcCalls++);
+
 const operations = {
+  grpc_calls: () => grpcCalls,
   open: ({ name, endpoints, timeout }) => void named.set(name, new Client(endpoints, { timeoutMs: ms(timeout) })),
   close: ({ client }) => client.close(),
   async propose({ client, command, ...request }) {

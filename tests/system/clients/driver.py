@@ -16,7 +16,7 @@ import threading
 from concurrent import futures
 
 import lockstep
-from lockstep import _loop
+from lockstep import _grpc, _loop
 
 IS_ASYNC = sys.argv[1] == "asyncio"
 loop, for_main_thread = asyncio.new_event_loop(), queue.SimpleQueue()
@@ -24,6 +24,21 @@ opened, printing = {}, threading.Lock()
 output = open(
     1, "w", encoding="ascii"
 )  # with PYTHONUNBUFFERED, sys.stdout drops the rest of a write that was interrupted
+
+
+grpc_calls = 0
+
+
+def counting(begin):
+    def count_and_begin(*arguments):
+        global grpc_calls
+        grpc_calls += 1
+        return begin(*arguments)
+
+    return count_and_begin
+
+
+_grpc.Connection.begin = counting(_grpc.Connection.begin)
 
 
 def settled(value):
@@ -121,6 +136,7 @@ def op_watch_events(client, name, position=None, **options):
 
 OPS = {
     "open": op_open,
+    "grpc_calls": lambda: grpc_calls,
     "call": op_call,
     "query": op_query,
     "list": op_list,

@@ -165,6 +165,9 @@ class CLibrary:
         answers += [self.program.popen.stdout.readline() for _ in range(count - 1)]
         return [self.end_of(answer) for answer in answers]
 
+    def grpc_calls(self):
+        return int(self.program("?"))
+
     def end_of(self, line):
         *numbers, key, response, text = line.rstrip("\n").split(" ", 7)
         fate, error, status, code, position = map(int, numbers)

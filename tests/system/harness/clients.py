@@ -67,6 +67,9 @@ class Driver:
         self.start("open", name=client.name, endpoints=list(endpoints), timeout=timeout).result(SECONDS)
         return client
 
+    def grpc_calls(self):
+        return self.start("grpc_calls").result(SECONDS)
+
     def end(self):
         process.end(self.popen)
         self.popen.stdin.close()

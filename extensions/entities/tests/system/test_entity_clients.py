@@ -61,11 +61,10 @@ class Entities(WorkersCase):
 
     def test_concurrent_messages_share_calls_and_keep_their_own_replies(self):
         def shares_calls(client):
-            leader = self.nodes.leader()
-            before = leader.metric("client_calls_total")
+            before = client.driver.grpc_calls()
             answers = client.ask_together(address=f"{client.box}/{next(numbers)}", messages=["add"] * 40 + ["release"])
             self.assertCountEqual(answers, [{"count": count} for count in range(1, 41)] + ["Refused"])
-            return 0 < leader.metric("client_calls_total") - before < 10
+            return 0 < client.driver.grpc_calls() - before < 10
 
         for client in self.clients:
             self.wait(lambda: shares_calls(client))

@@ -112,7 +112,7 @@ TEST(each_query_has_its_own_consistency_and_deadline_within_that_of_the_batch)
     ck_assert(batch->ends == 1 && batch->status == GRPC_OK);
 }
 
-TEST(each_query_counts_in_the_quota)
+TEST(each_query_counts_in_the_quota_and_in_the_metrics)
 {
     rig.api->quotas.limits[QUOTA_QUERIES] = 2;
     const struct pb_batch_call calls[] = {query("a", 0), query("b", 0), query("c", 0)};
@@ -122,6 +122,7 @@ TEST(each_query_counts_in_the_quota)
     ck_assert_int_eq(result_of(2).status, GRPC_RESOURCE_EXHAUSTED);
     ck_assert(has_trailer(result_of(2), "lockstep-retry-after-ms", NULL));
     ck_assert_uint_eq(rig.api->counters.rejected, 1);
+    ck_assert_uint_eq(rig.api->counters.calls, 3);
     answer(2, 0);
 }
 
