@@ -423,7 +423,7 @@ class EquippedHost(FakeHost):
         super().setUp()
         record = 'echo "${0##*/} $*${LOCKSTEP_MINUTES:+ for $LOCKSTEP_MINUTES minutes}" >>calls'
         scripts = ("tests/arm64.sh", "tests/new_debian.sh", "tests/model/sim/same.sh", "tools/dist/tarball.py")
-        for program in (*scripts, "build/O2/kit/sim/lockstep-sim", "bin/system-python", "bin/micromamba"):
+        for program in (*scripts, "build/O2/tests/model/sim/audited-sim", "bin/system-python", "bin/micromamba"):
             (self.tree / program).parent.mkdir(parents=True, exist_ok=True)
             self.fake_tool(f"../{program}", record)
         self.fake_tool("id", "echo 0")

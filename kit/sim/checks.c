@@ -592,7 +592,7 @@ void checks_forget_from(struct world *world, log_position position)
         *applied = (struct command_applied){0};
     }
 
-    transfers_forget_from(world, position);
+    if (world->hooks != NULL) world->hooks->forget_from(world, position);
     free(truth->queries.pairs);
     truth->queries = (struct number_map){0};
 }

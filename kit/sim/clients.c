@@ -270,7 +270,7 @@ static void client_begin_operation(struct world *world, struct client *client)
     } else if (client->has_sessions && random_chance(&world->random, 1, 16)) {
         operation->kind = random_chance(&world->random, 1, 3) ? COMMAND_SESSION_CLOSE : COMMAND_SESSION_KEEP;
         operation->session = client->session;
-    } else if (transfers_make_query(world, &operation->what)) {
+    } else if (world->hooks != NULL && world->hooks->make_query(world, &operation->what)) {
         operation->kind = KIND_AWAIT_REPLY;
     } else {
         /* Skip a window in each incarnation, so that no key of an older incarnation is used again. */
@@ -348,7 +348,8 @@ static void client_end_operation(struct world *world, struct client *client, boo
         }
 
         if (c->code == LOCKSTEP_OVER_QUOTA) world->counts[COUNT_OVER_QUOTA]++;
-        if (c->code == LOCKSTEP_PENDING && operation->what.is_transfer) transfers_await(world, (const char *)c->reply);
+        if (c->code == LOCKSTEP_PENDING && operation->what.is_transfer)
+            world->hooks->await_result(world, (const char *)c->reply);
         workload_understand(world->workload, &operation->what, c->code, c->reply, c->reply_bytes);
 
         /* Each incarnation has its own keys, and histories are judged by key. So an operation that began in an older
@@ -501,7 +502,8 @@ static void call_record_result(struct world *world, uint32_t number, int error, 
         (uint32_t)workload_copy_reply(error == 0 ? what->kind : KIND_PLAIN, code, slice_of_bytes(reply, reply_bytes),
                                       (char *)c->reply, sizeof c->reply);
     uint64_t reply_number = what->reply_number;
-    if (error == 0 && reply_number != 0) transfers_answered(world, reply_number, code, (const char *)c->reply);
+    if (error == 0 && reply_number != 0)
+        world->hooks->result_answered(world, reply_number, code, (const char *)c->reply);
 
     struct client *client = &world->clients[c->client];
     if (client->state != CLIENT_WAITS || client->call != number) return; /* the client gave up this call */
@@ -630,7 +632,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
     struct world *world = m->world;
     if (!member_can_answer(m)) return;
     if (tag == SIM_PROBE) {
-        if (answer->error == 0) query_time_check(m, checks_time_at_ns(world, answer->index));
+        if (answer->error == 0) world->hooks->probe_answered(m, checks_time_at_ns(world, answer->index));
         return;
     }
     if ((tag & SIM_STREAM) != 0) {

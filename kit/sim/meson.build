@@ -30,7 +30,6 @@ dep_sim_host = declare_dependency(
 lib_simulator = static_library(
   'simulator',
   'admin.c',
-  'audit.c',
   'call_lines.c',
   'checks.c',
   'clients.c',
@@ -47,17 +46,15 @@ lib_simulator = static_library(
   'stubs.c',
   'leases.c',
   'incarnation.c',
+  'inspection.c',
   'linearizable.c',
-  'lists.c',
   'members.c',
   'moves.c',
   'memory.c',
   'nodes.c',
-  'notes.c',
   'observers.c',
   'overload.c',
   'plan.c',
-  'query_time.c',
   'run.c',
   'scheduler.c',
   'service.c',
@@ -65,9 +62,7 @@ lib_simulator = static_library(
   'stale_copy.c',
   'step_digest.c',
   'sustained.c',
-  'table_checks.c',
   'trace.c',
-  'transfers.c',
   'truncation.c',
   'health.c',
   'watchers.c',
@@ -82,7 +77,12 @@ dep_simulator = declare_dependency(
   link_with: lib_simulator,
   dependencies: [dep_sim_host, dep_client, dep_pacer],
 )
-lockstep_sim = executable('lockstep-sim', 'main.c', dependencies: dep_simulator, install: true, export_dynamic: false)
+# The command line. The tests link it with their hooks, into a second program.
+dep_sim_program = declare_dependency(
+  link_with: static_library('sim_program', 'program.c', dependencies: dep_simulator),
+  dependencies: dep_simulator,
+)
+lockstep_sim = executable('lockstep-sim', 'main.c', dependencies: dep_sim_program, install: true, export_dynamic: false)
 if writes_manuals
   custom_target(
     output: 'lockstep-sim.1',

@@ -36,8 +36,7 @@ static const struct {
     [FAULT_UPGRADE] = {"upgrade", 70, 500, 8000},
 };
 
-/* A roughly log-uniform number: each power of two is as likely as the next. */
-static uint64_t plan_log_uniform(struct random *r, uint64_t min, uint64_t max)
+uint64_t plan_log_uniform(struct random *r, uint64_t min, uint64_t max)
 {
     unsigned doublings = 0;
     while (doublings < 40 && min << (doublings + 1) <= max) doublings++;
@@ -312,33 +311,6 @@ void plan_spare_machine(struct sim_plan *plan)
     for (enum plan_fault kind = FAULT_CALL; kind < FAULTS; kind++) plan->fault_ns[kind] = 0;
     plan->troubles_machine = plan->gets_new_build = plan->stops_on_fault = false;
     plan->call_timeout_ns = 0;
-}
-
-void plan_meet_builds(struct sim_plan *plan)
-{
-    struct random r;
-    random_seed(&r, plan->seed ^ UINT64_C(0x696e646578));
-
-    plan->troubles_machine = true;
-    if (plan->call_timeout_ns == 0) plan->call_timeout_ns = 2 * SIM_S;
-    plan->fault_ns[FAULT_UPGRADE] = plan_log_uniform(&r, 300 * SIM_MS, 2 * SIM_S);
-
-    /* Other faults leave little time for upgrades, so most seeds have fewer of them. */
-    const uint64_t thinning = plan_log_uniform(&r, 1, 16);
-    for (enum plan_fault kind = 0; kind < FAULT_UPGRADE; kind++) plan->fault_ns[kind] *= thinning;
-    plan->safety_ns /= 2;
-
-    /* Only a managed state machine can make a key forget its answer. The node trusts its snapshots. */
-    plan->shows_runtime = true;
-    plan->writes_wrong_snapshots = false;
-
-    /* Only the calls of a service have idempotency keys. */
-    if (!plan->has_service && !plan->has_stubs) plan->sessions.keys_max = 2048;
-    plan->has_service |= !plan->has_stubs;
-
-    /* A step of a build is a tick, which takes as long as a command. */
-    plan->command_ns = plan_log_uniform(&r, SIM_MS, 8 * SIM_MS);
-    plan->think_ns_max = plan->clients * plan_log_uniform(&r, 40 * SIM_MS, 200 * SIM_MS);
 }
 
 void plan_only_slow(struct sim_plan *plan)

@@ -134,7 +134,7 @@ struct sim_plan {
     bool shows_runtime; /* the witness lets the runner see the real kind of state machine */
     bool evicts_keys;   /* sessions.keys_max is small, so clients do not rely on their idempotency keys */
     bool omits_keys;    /* that table was full in the slow phase, so commands get no keys until its end */
-    bool has_transfers; /* clients of the accounts ask for transfers, whose replies are deferred */
+    bool has_transfers; /* clients send the hooks' transfers, whose replies are deferred */
     bool has_stubs;     /* stubs.c. Only if no client relies on its idempotency keys */
     bool has_keeper;    /* a client that only keeps its session alive */
     uint64_t client_timeout_ns;
@@ -176,8 +176,9 @@ void plan_only_overload(struct sim_plan *plan);
 
 /* Let the clients call the state machine's own service, in place of the witness's. */
 void plan_use_own_service(struct sim_plan *plan);
-/* For the indexes: upgrade often, and keep the clients busy enough to meet the builds. */
-void plan_meet_builds(struct sim_plan *plan);
+/* A roughly log-uniform number: each power of two is as likely as the next. */
+struct random;
+uint64_t plan_log_uniform(struct random *r, uint64_t min, uint64_t max);
 
 /* Print the plan on one line. */
 void plan_print(const struct sim_plan *plan, FILE *to);

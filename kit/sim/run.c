@@ -11,14 +11,15 @@
  *   slow       in a third of the seeds with kv, disks, CPUs or links stay slow, and progress is still required
  *   sustained  on request, clients write as fast as a slow disk allows
  *   overload   on request, a client offers more than the state machine can apply, also while the leader fails
- *   drain      for the accounts and the locks, the limits are lifted, and no work and no caller may wait any longer
+ *   (hooks)    the hooks, if there are any, run their own phases
  *   anew       if the cluster has outgrown the first file, that file's nodes are emptied and restart with it
  *   outage     with durability "os", in half of the seeds instead: all hosts go down, and nothing may be deleted */
 #include <string.h>
+#include <sys/param.h>
 
 #include "server/node/layers.h"
-#include "kit/sim/audit.h"
 #include "kit/sim/workload.h"
+#include "kit/sim/world.h"
 
 static struct world world_now; /* static, because a world is large and only one exists at a time */
 
@@ -104,7 +105,7 @@ static bool members_are_caught_up(struct world *world)
     return hashes_have_converged(world, machines);
 }
 
-static void run_enter_phase(struct world *world, const char *name, uint64_t number)
+void run_enter_phase(struct world *world, const char *name, uint64_t number)
 {
     world->phase = name;
     trace_event(&world->trace, world->now_ns, TRACE_WORLD, TRACE_PHASE, number);
@@ -154,8 +155,7 @@ static bool run_has_stable_members(struct world *world)
     return !members_change_runs(world) && !checks_joint(world);
 }
 
-/* Run until a new command is applied and the members that are not given up have caught up. */
-static void run_until_progress(struct world *world, const char *whose)
+void run_until_progress(struct world *world, const char *whose)
 {
     uint64_t begin_ns = world->now_ns, end_ns = begin_ns + run_progress_bound_ns(world);
     log_position applied_before = checks_applied_last(world);
@@ -212,10 +212,8 @@ static void run_lag(struct world *world)
     if (world->plan.drift_ppm_max > 50000) return; /* the canary of leases: such clocks cannot measure a lag */
 
     run_enter_phase(world, "lag", 7);
-    /* This phase cannot be shortened for a heavy load, and each replay of a long log of accounts would take many
-     * seconds. */
     const uint64_t think_ns_max = world->plan.think_ns_max;
-    if (world->audit.has_accounts && think_ns_max < 200 * SIM_MS) world->plan.think_ns_max = 200 * SIM_MS;
+    if (world->hooks != NULL) world->plan.think_ns_max = MAX(think_ns_max, world->hooks->lag_think_ns(world));
 
     run_wake_clients(world);
     health_slow_follower(world);
@@ -297,44 +295,6 @@ static void run_overload(struct world *world)
     overload_run(world);
     run_until_progress(world, "the nodes");
     (void)health_settle(world, true, run_progress_bound_ns(world));
-}
-
-/* Only for the simulator's own state machines, which tolerate any query. */
-static void run_idle(struct world *world)
-{
-    run_enter_phase(world, "idle", 20);
-    world_run_until(world, world->now_ns + 2 * SIM_S);
-
-    query_time_probe(world);
-    world_run_until(world, world->now_ns + SIM_S);
-}
-
-/* Lift all limits, and check that all postponed work completes and that every waiting client gets its result. */
-static void run_drain(struct world *world)
-{
-    /* Each attempt runs a second of ticks. After a skip, 4,096 ticks may deliver only one message each (BG1). */
-    enum { ATTEMPTS = 1000 };
-
-    run_enter_phase(world, "drain", 9);
-    workload_repeat(world->workload, world->audit.has_locks ? AUDIT_LOCKS_LAST_LINE : AUDIT_LAST_LINE);
-    const uint64_t pause_ns = world->audit.has_locks ? SIM_S : 50 * SIM_MS; /* so that all deadlines pass */
-
-    for (unsigned i = 0; i < ATTEMPTS && !world->audit.is_drained; i++) {
-        const uint64_t pause_end_ns = world->now_ns + (i > 0 ? pause_ns : 0);
-        world_run_until(world, pause_end_ns);
-        run_until_progress(world, "the nodes");
-    }
-    if (!world->audit.is_drained)
-        world_violated(world, "A26: messages, replies, timers or leases still wait, though the limits were lifted");
-
-    for (size_t left = ATTEMPTS + 2 * world->transfers.awaited_count; world->transfers.awaited_count > 0; left--) {
-        if (left == 0) world_violated(world, "L11: a client still waits for its result");
-        /* A query at which an injected fault has ended the state machine is rejected for a minute. The last attempts
-         * outlast that. */
-        const uint64_t pause_end_ns = world->now_ns + (left <= 100 ? SIM_S : 0);
-        world_run_until(world, pause_end_ns);
-        run_until_progress(world, "the nodes");
-    }
 }
 
 /* Wipe all nodes of the original configuration file, and restart them while later members still run. The wiped nodes
@@ -438,10 +398,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     if (plan->slow.happens && run_has_stable_members(world)) run_slow(world);
     if (plan->sustained.keys != 0) run_sustained(world);
     if (plan->overload.command_ns != 0) run_overload(world);
-    if (world->audit.has_accounts || world->audit.has_locks) {
-        run_idle(world);
-        run_drain(world);
-    }
+    if (world->hooks != NULL) world->hooks->run_phases(world);
 
     world->admin.due_ns = SIM_NEVER;
     clients_judge(world);

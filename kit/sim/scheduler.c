@@ -5,6 +5,7 @@
  * A *step* is one piece of work of one actor: a thread of a node, a client, or the fault injector. Steps never
  * overlap and take no simulated time; concurrency comes from the random delays that decide their order. There is no
  * event queue. Each actor keeps the time of its next step, and the few actors are scanned before each step. */
+#include "kit/sim/workload.h"
 #include "kit/sim/world.h"
 
 #include <stdlib.h>
@@ -27,6 +28,8 @@ void world_open(struct world *world, const struct sim_plan *plan, struct copies 
     world->plan = *plan;
     world->copies = copies;
     world->workload = workload;
+    world->hooks = workload_hooks(workload);
+    if (world->hooks != NULL) world->audit = world->hooks->run_open();
     world->trace.print = print;
     world->phase = "bootstrap";
 
@@ -90,7 +93,7 @@ void world_close(struct world *world)
     sim_links_close(world->links);
     sim_net_close(world->net);
     clients_close(world);
-    transfers_close(world);
+    if (world->hooks != NULL) world->hooks->run_close(world);
     free(world->machine_changes);
     truth_close(world->truth);
 }

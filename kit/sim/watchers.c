@@ -5,8 +5,8 @@
 #include <inttypes.h>
 #include <string.h>
 
-#include "kit/sim/audit.h"
 #include "kit/sim/workload.h"
+#include "kit/sim/world.h"
 
 /* The first prefix matches all events, and the second only some. */
 static const char *watchers_prefix(const struct world *world, unsigned number)
@@ -172,8 +172,8 @@ bool watchers_are_caught_up(const struct world *world)
 
 void watchers_open(struct world *world)
 {
-    const bool has_locks = strcmp(copies_fresh(world->copies, 0)->name, AUDIT_LOCKS) == 0;
-    if (has_locks || workload_has_entities(world->workload))
+    const bool wants_watchers = world->hooks != NULL && world->hooks->wants_watchers;
+    if (wants_watchers || workload_has_entities(world->workload))
         world->watcher_count = (unsigned)random_below(&world->random, SIM_WATCHERS_MAX + 1);
     world->watchers_due_ns = world->watcher_count != 0 ? world->now_ns : SIM_NEVER;
 

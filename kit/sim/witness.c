@@ -20,8 +20,7 @@
 #include "base/assert.h"
 #include "server/node/layers.h"
 #include "statemachine/host_map.h"
-#include "kit/sim/audit.h"
-#include "kit/sim/locks.h"
+#include "kit/sim/inspection.h"
 #include "kit/sim/step_digest.h"
 #include "kit/sim/workload.h"
 
@@ -38,7 +37,7 @@ struct recent_action {
 struct witness_state {
     log_position position; /* of the last command applied */
     uint64_t lineage;      /* a hash of all applied positions, each with the version that applied it */
-    int64_t dropped_cents; /* the money that operators have deleted (A19) */
+    int64_t dropped_cents; /* for the hooks: the money that operators have deleted (A19) */
     uint32_t version;
     uint16_t divergence;  /* not 0: the state differs from that of other replicas */
     uint16_t conversions; /* from one file to the other since the last command; each may have changed the state */
@@ -52,8 +51,9 @@ struct witness {
     bool is_dry_run, is_frozen;
     struct lockstep_host host;
     struct witness_state state;
-    struct audit audit;
-    uint64_t time_ns; /* of the last command that this process has applied */
+    const struct sim_hooks *hooks; /* NULL = none */
+    struct audit *audit;           /* the hooks' state */
+    uint64_t time_ns;              /* of the last command that this process has applied */
 
     const struct node_process *process;
     struct recent_action recent[RECENT_ACTIONS]; /* a ring */
@@ -94,6 +94,11 @@ static struct copies *witness_copies(const struct world *world, unsigned version
 {
     struct copies *second = copies_second(world->copies);
     return second != NULL && version % 2 == 1 ? second : world->copies;
+}
+
+static struct inspection witness_inspect(const struct witness *w)
+{
+    return (struct inspection){.m = w->m, .table = w->inner_table, .machine = w->inner};
 }
 
 /* Begin a call from the runner. */
@@ -234,7 +239,8 @@ static void witness_audit(const struct witness *w, bool reads_lists)
     if (!witness_compares_snapshots(w) || !witness_is_checked(w, w->state.position)) return;
     if (w->m->world->plan.loads_in_bulk) return; /* too expensive; the audits after that phase cover the state */
 
-    if (reads_lists) audit_state(&w->audit, w->state.position, w->state.dropped_cents, w->state.conversions != 0);
+    if (reads_lists && w->hooks != NULL)
+        w->hooks->check_state(w->audit, w->state.position, w->state.dropped_cents, w->state.conversions != 0);
     if (w->host.map != NULL) witness_compare_pairs(w);
 
     if (w->is_frozen || w->inner_table->snapshot_begin(w->inner, &frozen) != 0) return;
@@ -362,7 +368,6 @@ static const struct lockstep_command *witness_unwrap(struct witness *w, const st
 static void witness_check_invariant(const struct witness *w)
 {
     char why[256] = "";
-    if (w->audit.has_bad_rows) return; /* the indexes have them on purpose, and their audit checks more */
 
     if (w->inner_table->invariant != NULL && w->inner_table->invariant(w->inner, why, sizeof why) != 0)
         world_violated(w->m->world, "n%u: the invariant is broken after position %llu: %.*s", w->m->i + 1,
@@ -379,10 +384,10 @@ static const struct lockstep_command *witness_next(struct lockstep_batch *batch)
     /* Asking for the next command completes the previous one. */
     if (w->command != NULL) checks_applied(w->m, w->command, LOCKSTEP_OK, 0, NULL, 0); /* not answered: an empty OK */
     w->command = NULL;
-    audit_end(&w->audit);
+    const bool keeps_invariant = w->hooks == NULL || w->hooks->command_end(w->audit);
     if (w->reports_events) {
         checks_events(w->m, w->state.position, w->events);
-        witness_check_invariant(w);
+        if (keeps_invariant) witness_check_invariant(w);
     }
     w->reports_events = false;
     w->events = (struct event_hashes){{0}};
@@ -404,13 +409,15 @@ static const struct lockstep_command *witness_next(struct lockstep_batch *batch)
 
     if (counts) w->command = &w->logged;
     w->reports_events = counts;
-    w->state.dropped_cents += audit_begin(&w->audit, command, counts);
+    const struct lockstep_command *marked = command;
+    if (w->hooks != NULL) marked = w->hooks->command_begin(w->audit, command, counts, &w->state.dropped_cents);
+
     sim_process_spend(w->m->world->plan.command_ns);
     witness_advance(w, command->position);
     if (witness_calls(w) != NULL) witness_remember_command(w, command);
     w->time_ns = command->time_ns;
     witness_diverge_replay(w, command);
-    return audit_mark(&w->audit, command);
+    return marked;
 }
 
 static size_t witness_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
@@ -426,14 +433,13 @@ static void witness_command_answer(struct lockstep_replies *replies, enum lockst
     struct world *world = w->m->world;
 
     /* A timer asks for a crash with a special code. witness_apply() crashes once its call has returned. */
-    w->has_crashed = code == LOCKS_CODE_CRASHED && w->audit.command.is_open;
+    w->has_crashed = w->hooks != NULL && !w->hooks->command_answer(w->audit, code, bytes, count);
     if (w->has_crashed && w->command != NULL) world->ticks.crashed = MAX(world->ticks.crashed, w->command->position);
     if (w->has_crashed) return;
 
     const bool is_changed = w->command != NULL && divergence_changes_reply(w->m, w->command);
     if (w->command != NULL) checks_applied(w->m, w->command, (int)outcome, code, bytes, count);
     w->command = NULL;
-    audit_answered(&w->audit, code, bytes, count);
 
     if (is_changed) {
         bytes = &w->m->id;
@@ -448,7 +454,9 @@ static void witness_event(struct lockstep_replies *replies, const void *name, si
     struct witness *w = of_replies(replies);
     watchers_hash_event(w->m->world, &w->events, (struct lockstep_payload){name, name_bytes},
                         (struct lockstep_payload){bytes, count});
-    audit_event(&w->audit, (struct lockstep_payload){name, name_bytes}, (struct lockstep_payload){bytes, count});
+    if (w->hooks != NULL)
+        w->hooks->command_event(w->audit, (struct lockstep_payload){name, name_bytes},
+                                (struct lockstep_payload){bytes, count});
     w->outer_replies->event(w->outer_replies, name, name_bytes, bytes, count);
 }
 
@@ -473,6 +481,19 @@ static int witness_apply(void *machine, struct lockstep_batch *batch, struct loc
     return witness_fail_command(w->failure, replies);
 }
 
+/* Whether the entities' kept replies may use over an eighth of the quota. Only then do shares limit new keys. */
+static bool witness_may_limit_keys(const struct witness *w)
+{
+    const struct inspection process = witness_inspect(w);
+    struct pb_usage usage;
+    inspection_call(&process, KIND_GET_USAGE, &(struct pb_empty){0}, &usage);
+
+    uint64_t kept_bytes_max = usage.kept_replies > 0 ? usage.bytes - usage.index_bytes : 0;
+    if (w->hooks != NULL && w->hooks->kept_reply_bytes_max != 0)
+        kept_bytes_max = MIN(kept_bytes_max, usage.kept_replies * w->hooks->kept_reply_bytes_max);
+    return kept_bytes_max > usage.quota / 8;
+}
+
 /* Forward the lookup of an idempotency key that the entities keep, and count the repetitions. */
 static int witness_recall_key(void *machine, const struct lockstep_command *command, struct runtime_answer *ret)
 {
@@ -480,7 +501,7 @@ static int witness_recall_key(void *machine, const struct lockstep_command *comm
     int key = w->inner_table->runtime->recall_key(w->inner, command, ret);
     if (key == RUNTIME_KEY_REPEATED && command->position > checks_applied_last(w->m->world))
         w->m->world->counts[COUNT_RECALLED_KEYS]++;
-    if (key == RUNTIME_KEY_SHARE_USED && audit_may_limit_keys(&w->audit))
+    if (key == RUNTIME_KEY_SHARE_USED && witness_may_limit_keys(w))
         checks_key_lacked_space(w->m->world, command->session, command->seq);
     return key;
 }
@@ -489,7 +510,7 @@ static int witness_check_rows(void *machine, struct runtime_check *check)
 {
     const struct witness *w = witness_enter(machine);
     const int rc = w->inner_table->runtime->check_rows(w->inner, check);
-    if (rc != LOCKSTEP_EINVAL || !audit_forces_upgrade(&w->audit)) return rc;
+    if (rc != LOCKSTEP_EINVAL || w->hooks == NULL || !w->hooks->forces_upgrade(w->audit)) return rc;
 
     /* As if the bad rows had been written between the dry run and the switch. */
     check->is_complete = true;
@@ -717,6 +738,7 @@ static int witness_open_machine(const struct lockstep_host *host, void **ret_mac
     struct member *m = (struct member *)sim_host_working;
     struct world *world = m->world;
     struct witness w = {.m = m,
+                        .hooks = world->hooks,
                         .process = sim_process_self(),
                         .is_dry_run = board->setup.is_dry_run,
                         .state.version = world_version_number(world, &board->setup.file)};
@@ -737,7 +759,9 @@ static int witness_open_machine(const struct lockstep_host *host, void **ret_mac
 
     int rc = w.inner_table->open(&kept->host, &kept->inner);
     if (rc != 0) world_violated(world, "n%u's state machine returns %d from open()", m->i + 1, rc);
-    kept->audit = (struct audit){.m = m, .table = w.inner_table, .machine = kept->inner};
+
+    const struct inspection process = witness_inspect(kept);
+    if (w.hooks != NULL) kept->audit = w.hooks->process_open(&process);
     return 0;
 }
 
@@ -747,6 +771,7 @@ static void witness_close_machine(void *machine)
     w->inner_table->close(w->inner);
     w->m->world->copy_is_used[w->copy] = false;
     w->m->world->witness_last = NULL;
+    if (w->hooks != NULL) w->hooks->process_close(w->audit);
     buffer_close(&w->logged_payload);
     free(w);
 }

@@ -42,6 +42,7 @@ static const struct {
 enum { TOLD_KINDS = sizeof told_kinds / sizeof told_kinds[0] };
 
 struct workload {
+    const struct sim_hooks *hooks; /* NULL = none */
     bool kv, is_managed, has_entities, has_transfers;
     struct lines commands, queries, transfers;
     struct call_line *calls; /* among the commands and the queries */
@@ -50,58 +51,6 @@ struct workload {
     unsigned told_counts[TOLD_KINDS];
     const char *only_line; /* NULL = none */
 };
-
-static const char *const accounts_commands[] = {
-    "account/{1..6} pay {\"type\":\"account\",\"to\":{1..6},\"cents\":{1..999}}",
-    "account/{1..6} pay {\"type\":\"account\",\"to\":{1..4},\"cents\":{1..99},\"more\":2}",
-    "account/{1..6} pay {\"type\":\"escrow\",\"to\":{1..6},\"cents\":{1..99}}",
-    "account/{1..6} pay {\"type\":\"escrow\",\"to\":{1..6},\"cents\":{1..9},\"more\":{0..79}}",
-    "account/{1..6} pay {\"type\":\"vault\",\"to\":{1..6},\"cents\":{1..99}}",
-    "account/{1..6} pay {\"type\":\"nobody\",\"to\":1,\"cents\":{1..99}}",
-    "account/{1..6} freeze",
-    "account/{1..6} save",
-    "account/{1..6} release",
-    "account/{1..6} print",
-    "escrow/{1..20} release",
-    "! vault/{1..6} .resume",
-    "account/{1..6} pay {\"type\":\"courier\",\"to\":{1..2},\"cents\":{1..99}}",
-    "account/{1..6} pay {\"type\":\"courier\",\"to\":1,\"cents\":{1..99},\"more\":1}",
-    "courier/{1..2} release",
-    "courier/{1..2} freeze",
-    ".take statements {\"count\":{1..3},\"lease_ms\":{1..999}}",
-    ".take statements {\"lease_ms\":{1..9999}}",
-    ".keep {job} {\"attempt\":{1..2},\"lease_ms\":{1..999}}",
-    ".fail {job} {\"attempt\":{1..2}}",
-    ".done {job} printed {\"job\":\"{job}\"}",
-    ".done {job} printed {\"job\":\"{job}\",\"unknown\":{0..1}}",
-    "! .configure statements {\"attempts\":{1..3},\"backoff_ms\":{1..999}}",
-    "! .retry statements",
-    "! .discard statements",
-    "! .discard {job}",
-    "! .again {told}",
-    "! .again {1..3}",
-    "! .drop {told}",
-    "! .limits {\"turns\":{1..5},\"messages\":{5..200}}",
-    "! .limits {\"quota\":{bytes}}",
-    "! .limits {\"quota\":{1000..20000}}",
-    "! .limits {\"quota\":{500..5000},\"turns\":{1..2}}",
-    "! .limits {\"quota\":200000,\"messages\":1000}",
-    "! .limits {\"quota\":200000,\"turns\":10000}",
-    NULL,
-};
-/* An account confirms at once, an escrow by its timer, and a courier when a worker has answered. */
-#define TRANSFER "teller/{1..2} transfer {\"ticket\":{id},\"cents\":{1..19},"
-static const char *const accounts_transfers[] = {
-    TRANSFER "\"type\":\"account\",\"to\":{1..6},\"timeout_ms\":{1..999}}",
-    TRANSFER "\"type\":\"escrow\",\"to\":{1..20},\"timeout_ms\":{1..1999}}",
-    TRANSFER "\"type\":\"courier\",\"to\":{1..2},\"timeout_ms\":{1..9999}}",
-    ".take statements {\"lease_ms\":{1..999}}",
-    ".done {job} printed {\"job\":\"{job}\"}",
-    NULL,
-};
-static const char *const accounts_queries[] = {
-    ".show account/{1..6}", ".list vault",   ".queues", ".jobs statements {\"failed\":{0..1}}",
-    ".dead-letters",        ".dead-letters", ".usage",  NULL};
 
 /* Beside the operations with histories, which kv_make() makes. */
 static const char *const kv_commands[] = {"create n{1..99} {id}",
@@ -116,66 +65,6 @@ static const char *const kv_commands[] = {"create n{1..99} {id}",
                                           NULL};
 static const char *const kv_queries[] = {"list \"\" after k{1..9} limit {1..9}", "list n values", "count n{1..9}",
                                          NULL};
-
-/* The single letters are those of locks.h. The state machine rejects `misprint` after asking for a job. */
-static const char *const locks_commands[] = {
-    "hold {1..12} {0..9999} p",
-    "hold {1..12} {0..99} p",
-    "hold {1..12} {0..9} a",
-    "hold {1..12} {0..999} g",
-    "hold {1..12} {0..999} r",
-    "hold {1..3} {0..999} c",
-    "extend {1..12} {0..999} p",
-    "free {1..12}",
-    "print p",
-    "print r",
-    "print g",
-    "print c",
-    "misprint p",
-    ".take statements {\"count\":{1..3},\"lease_ms\":{1..999}}",
-    ".take statements {\"lease_ms\":{1..999}}",
-    ".take statements {\"lease_ms\":{1..9999}}",
-    ".keep {job} {\"attempt\":{1..2},\"lease_ms\":{1..999}}",
-    ".fail {job} {\"attempt\":{1..2}}",
-    ".done {job} {\"data\":\"p\"}",
-    ".done {job} {\"data\":\"a\"}",
-    ".done {job} {\"data\":\"g\"}",
-    ".done {job} {\"data\":\"r\"}",
-    ".done {job} unreadable",
-    "! .configure statements {\"attempts\":{1..2},\"backoff_ms\":{1..999}}",
-    "! .retry statements",
-    "! .discard statements",
-    "! .discard {job}",
-    "! .again {told}",
-    "! .drop {told}",
-    "! .limits {\"quota\":{1..3999}}",
-    "! .limits {\"quota\":{4000..19999}}",
-    "! .limits {\"quota\":{4000..19999}}",
-    NULL,
-};
-static const char *const locks_queries[] = {
-    "count", ".dead-letters", ".dead-letters", ".jobs statements {\"failed\":{0..1}}", ".usage", NULL};
-
-/* The number is the seed of the state machine's choices. */
-static const char *const indexes_commands[] = {
-    "put {0..999999}",
-    "put {0..999999}",
-    "put {0..999999}",
-    "put {0..999999}",
-    "put {0..999999}",
-    "put {0..999999}",
-    "delete {0..999999}",
-    "undo {0..999999}",
-    "loop {0..999999}",
-    "later {0..999999}",
-    "crash {0..999999}",
-    "backlog",
-    "! .again {told}",
-    "! .drop {told}",
-    "! .limits {\"quota\":{1..99999}}",
-    NULL,
-};
-static const char *const indexes_queries[] = {"list {0..999999}", "list {0..999999}", ".dead-letters", NULL};
 
 static void lines_add(struct lines *lines, const char *text)
 {
@@ -225,12 +114,13 @@ static bool workload_read_calls(struct workload *workload, const struct lockstep
     return true;
 }
 
-struct workload *workload_open(const struct lockstep_machine *table, const char *commands_path,
-                               const char *queries_path, char *why, size_t why_capacity)
+struct workload *workload_open(const struct lockstep_machine *table, const struct sim_hooks *hooks,
+                               const char *commands_path, const char *queries_path, char *why, size_t why_capacity)
 {
     struct workload *workload = calloc(1, sizeof *workload);
     const char *machine = table->name;
     lk_assert(workload != NULL);
+    workload->hooks = hooks;
     workload->is_managed = runtime_of(table)->kind == RUNTIME_MANAGED;
     workload->has_entities = runtime_of(table)->kind == RUNTIME_ENTITIES;
 
@@ -249,16 +139,10 @@ struct workload *workload_open(const struct lockstep_machine *table, const char 
         lines_add(&workload->commands, "add -{1..1000}");
         lines_add(&workload->commands, "get");
         lines_add(&workload->queries, "get");
-    } else if (strcmp(machine, "sim-accounts") == 0) {
-        lines_add_all(&workload->commands, accounts_commands);
-        lines_add_all(&workload->queries, accounts_queries);
-        lines_add_all(&workload->transfers, accounts_transfers);
-    } else if (strcmp(machine, "sim-locks") == 0) {
-        lines_add_all(&workload->commands, locks_commands);
-        lines_add_all(&workload->queries, locks_queries);
-    } else if (strcmp(machine, "sim-indexes") == 0) {
-        lines_add_all(&workload->commands, indexes_commands);
-        lines_add_all(&workload->queries, indexes_queries);
+    } else if (hooks != NULL) {
+        lines_add_all(&workload->commands, hooks->commands);
+        lines_add_all(&workload->queries, hooks->queries);
+        if (hooks->transfers != NULL) lines_add_all(&workload->transfers, hooks->transfers);
     }
     return workload;
 
@@ -281,6 +165,11 @@ void workload_close(struct workload *workload)
     lines_close(&workload->queries);
     lines_close(&workload->transfers);
     free(workload);
+}
+
+const struct sim_hooks *workload_hooks(const struct workload *workload)
+{
+    return workload->hooks;
 }
 
 bool workload_has_transfers(const struct workload *workload)

@@ -3,10 +3,8 @@
  *   kv        numbers under a few keys: put, get, cas, incr, del, as commands and as queries, with histories;
  *             also create, append, list, count and changes of the quota, without histories
  *   counter   add and get
- *   sim-accounts  the messages of the accounts (audit.h), and the commands of workers and operators
- *   sim-locks  the commands of tests/model/sim/machines/locks.c, and those of workers and operators
- *   sim-indexes  the commands of tests/model/sim/machines/indexes.c, and those of operators
- *   others    lines of a file (--commands, --queries), or random bytes, which every state machine must tolerate
+ *   others    lines of a file (--commands, --queries) or of the hooks; or random bytes, which every state machine
+ *             must tolerate
  * In a line, {A..B} becomes a number from A to B, and {id} becomes the operation's number. {told} becomes the first
  * word of a recent reply that began with a digit, such as the id of a dead letter. If a dash follows the digits, as
  * in the id of a job, {job} stands for that word instead. {bytes} becomes a recent size of the state. A command
@@ -24,6 +22,7 @@
 #include "proto/api/methods.h"
 #include "server/node/node.h"
 #include "kit/sim/call_lines.h"
+#include "kit/sim/hooks.h"
 #include "kit/sim/linearizable.h"
 #include "kit/sim/plan.h"
 
@@ -52,13 +51,14 @@ struct workload_operation {
     struct linearizable_operation seen;
 };
 
-/* The paths may be NULL. On failure, returns NULL and fills `why`. Allocates. */
-struct workload *workload_open(const struct lockstep_machine *table, const char *commands_path,
-                               const char *queries_path, char *why, size_t why_capacity);
+/* The hooks and the paths may be NULL. On failure, returns NULL and fills `why`. Allocates. */
+struct workload *workload_open(const struct lockstep_machine *table, const struct sim_hooks *hooks,
+                               const char *commands_path, const char *queries_path, char *why, size_t why_capacity);
 void workload_close(struct workload *workload); /* takes NULL */
 /* Forget the replies of the previous run. has_transfers  as in the plan */
 void workload_reset(struct workload *workload, bool has_transfers);
-bool workload_has_transfers(const struct workload *workload); /* only for sim-accounts */
+const struct sim_hooks *workload_hooks(const struct workload *workload); /* NULL = none */
+bool workload_has_transfers(const struct workload *workload);            /* only if the hooks have such lines */
 bool workload_has_entities(const struct workload *workload);
 /* The calls of the state machine's own service; NULL = there are none. */
 const struct call_line *workload_calls(const struct workload *workload);

@@ -23,6 +23,7 @@
 #include "lockstep/service.h"
 #include "server/node/node.h"
 #include "kit/sim/copies.h"
+#include "kit/sim/hooks.h"
 #include "kit/sim/plan.h"
 #include "kit/sim/trace.h"
 #include "kit/sim/host/sim_host.h"
@@ -380,50 +381,11 @@ enum count {
     COUNT_SLOW_HANDOVERS,
     COUNT_SLOW_BACKLOGS,
     COUNT_OVER_QUOTA,
-    /* Only for the accounts (audit.h). */
-    COUNT_WAITED,
-    COUNT_CONVERTED_WAITING,
-    COUNT_PASSED_QUOTA,
-    COUNT_HELD_TICKS,
-    COUNT_FAILED_JOBS,
-    COUNT_BEYOND_TOTAL,
-    COUNT_LATE,
-    COUNT_UNREADABLE,
-    COUNT_SENT_AGAIN,
-    COUNT_DROPPED,
-    COUNT_INDEXED_ROWS,
-    COUNT_DURING_BACKFILL,
-    /* Only in the seeds with transfers. */
-    COUNT_REPLIES_AT_ONCE,
-    COUNT_REPLIES_LATER,
-    COUNT_REPLIES_BY_JOBS,
-    COUNT_REPLIES_TIMED_OUT,
-    COUNT_REPLIES_ENDED,
-    COUNT_REPLIES_LATE,
-    COUNT_RESULTS_FETCHED,
-    COUNT_CONVERTED_PENDING,
     COUNT_RECALLED_KEYS,
-    /* Only for tests/model/sim/machines/locks.c. */
-    COUNT_FIRED,
-    COUNT_ANSWERED,
-    COUNT_ANSWERED_AGAIN,
-    COUNT_RENEWED,
-    COUNT_GIVEN_UP,
-    COUNT_JOBS_LEFT_FAILED,
-    COUNT_ANSWERS_WAITED,
-    COUNT_REFUSED,
-    COUNT_BLAMED,
-    COUNT_RESENT,
-    /* Only for tests/model/sim/machines/indexes.c. */
-    COUNT_BESIDE_BUILDS,
-    COUNT_BESIDE_UNREADABLE,
-    COUNT_BESIDE_DUPLICATES,
-    COUNT_DUPLICATES_REJECTED,
-    COUNT_NOT_YET,
     COUNT_AFTER_NOT_YET,
-    COUNT_CONVERTED_SEARCHES,
     COUNTS,
 };
+enum { COUNTS_WITH_HOOKS = COUNTS + SIM_HOOK_COUNTS_MAX };
 
 struct world {
     struct sim_plan plan;
@@ -443,26 +405,13 @@ struct world {
     /* The recent terms in which a candidate campaigned at its leader's request, each at term % SIM_TRANSFER_TERMS. */
     raft_term transfer_terms[SIM_TRANSFER_TERMS];
     struct workload *workload;
-    struct {
-        bool has_accounts, has_locks;
-        /* The limits were lifted, and then no message, reply or timer was left waiting. */
-        bool is_drained;
-    } audit;
+    const struct sim_hooks *hooks; /* NULL = none */
+    struct audit_run *audit;       /* the hooks' state */
     struct {
         bool has_failure;            /* the witness has failed a tick */
-        bool is_searching;           /* the indexes have had work due ever since a tick was skipped (BG1) */
         log_position may_crash_last; /* timers crash in no later tick: the last position of the faults */
         log_position crashed;        /* the latest tick of this incarnation in which a timer has crashed */
     } ticks;
-    struct {
-        uint64_t asked_ns, log_ns; /* when the query with the tag SIM_PROBE was sent, and the leader's log time then */
-    } probe;
-    struct transfers {
-        struct transfer *list; /* by rising numbers of their replies */
-        struct awaited *awaited;
-        struct teller_turn *turns; /* by rising positions */
-        size_t count, awaited_count, turn_count;
-    } transfers;
 
     struct keeper keeper;
     struct stubs stubs;
@@ -511,7 +460,7 @@ struct world {
     struct log_point shown; /* the furthest entry that a read has shown, and the furthest command that was answered */
     struct log_point shown_before_recovery;
     raft_index recovered_last; /* the last entry that the survivor had, committed or not */
-    uint64_t counts[COUNTS];
+    uint64_t counts[COUNTS_WITH_HOOKS];
     struct coverage coverage;
 
     bool faults_on;
@@ -542,7 +491,7 @@ struct world {
     uint64_t undecided; /* histories that were too hard to judge */
 };
 
-/* Report a failed check, and abort. The signal handler in main.c then prints the trace and the replay command. */
+/* Report a failed check, and abort. The signal handler in program.c then prints the trace and the replay command. */
 _Noreturn void world_violated(struct world *world, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* scheduler.c */
@@ -707,21 +656,6 @@ void clients_judge(struct world *world);
 /* Whether no client has an operation or a step under way. */
 bool clients_idle(const struct world *world);
 
-/* transfers.c */
-#define SIM_KEPT_NS (60 * SIM_S) /* entities keep results and idempotency keys at least so long */
-void transfers_close(struct world *world);
-void transfers_forget_from(struct world *world, log_position position); /* as checks_forget_from() */
-/* A client was told to send this query. Any client may do so, because all have the same name. */
-void transfers_await(struct world *world, const char *query);
-/* Now and then, make the operation such a query. Allocates its payload. */
-bool transfers_make_query(struct world *world, struct workload_operation *ret);
-void transfers_answered(struct world *world, uint64_t number, int32_t code, const char *text);
-
-/* query_time.c */
-/* Send a query to some member of a healthy cluster, and check the time that it sees (A40). */
-void query_time_probe(struct world *world);
-void query_time_check(struct member *m, uint64_t seen_ns);
-
 /* clocks.c */
 void clocks_move(struct member *m, int64_t by_ns); /* step the wall clock */
 void clocks_check_leader(struct member *m, bool has_appended);
@@ -740,7 +674,7 @@ void stubs_new_incarnation(struct world *world);
 /* keeper.c */
 #define SIM_KEEPER (UINT64_C(1) << 63) /* this bit of a tag: the keeper asked */
 #define SIM_THIEF  (SIM_KEEPER >> 1)   /* the tag of all requests in a session of another client */
-#define SIM_PROBE  (SIM_THIEF - 1)     /* the tag of a query of query_time_probe() */
+#define SIM_PROBE  (SIM_THIEF - 1)     /* the tag of a query that the hooks have sent */
 void keeper_open(struct world *world);
 uint64_t keeper_next_ns(const struct world *world);
 void keeper_work(struct world *world);
@@ -795,6 +729,7 @@ void machine_changes_check_alarm(struct member *m);  /* the node has reported th
 void machine_changes_check_replay(struct member *m); /* after each loop iteration (A24) */
 
 /* checks.c */
+#define SIM_KEPT_NS (60 * SIM_S) /* entities keep results and idempotency keys at least so long */
 struct truth *truth_open(void);
 void truth_close(struct truth *truth);
 void checks_started(struct member *m);
@@ -904,9 +839,13 @@ struct run_result {
         incarnations;
     struct memory_counts memory;
     raft_index committed;
-    uint64_t counts[COUNTS];
+    uint64_t counts[COUNTS_WITH_HOOKS];
     struct coverage coverage;
 };
+/* For the phases of the hooks. `number` identifies the phase in the trace. */
+void run_enter_phase(struct world *world, const char *name, uint64_t number);
+/* Run until a new command is applied and the members that are not given up have caught up. */
+void run_until_progress(struct world *world, const char *whose);
 /* The running world, for the code that reports a failure. */
 const struct world *run_world(void);
 void run_seed(const struct sim_plan *plan, struct copies *copies, struct workload *workload, bool print,

@@ -59,7 +59,7 @@ simulated_upgrades=("timers and jobs=tests/model/sim/locks" "backfills=tests/mod
 # Prints the build targets of the simulator and its state machines.
 simulator_targets() {
     local upgrade
-    printf '%s\n' kit/sim/lockstep-sim kv.so counter.so
+    printf '%s\n' tests/model/sim/audited-sim kv.so counter.so
     for upgrade in "${simulated_upgrades[@]}"; do printf '%s\n' "${upgrade#*=}"{1,2}.so; done
 }
 
@@ -72,7 +72,7 @@ sim() {
 
     mapfile -t targets < <(simulator_targets)
     build_optimised "${targets[@]}"
-    exec build/O2/kit/sim/lockstep-sim --machine build/O2/kv.so "$@"
+    exec build/O2/tests/model/sim/audited-sim --machine build/O2/kv.so "$@"
 }
 
 # explore MODEL [ARGUMENT...]

@@ -65,7 +65,7 @@ simulate() {
         unfinished+=("sim: $1: no time was left")
     else
         check "sim: $1 from seed $seed" \
-            build/O2/kit/sim/lockstep-sim --seeds 1000000 --first-seed "$seed" --minutes "$share" "${@:3}"
+            build/O2/tests/model/sim/audited-sim --seeds 1000000 --first-seed "$seed" --minutes "$share" "${@:3}"
     fi
 }
 

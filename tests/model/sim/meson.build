@@ -1,6 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
 sim_short = find_program('short.sh')
 
+# The clients and checks for the accounts, the locks and the indexes, and the simulator that has them as its hooks.
+dep_audit = declare_dependency(
+  link_with: static_library(
+    'audit',
+    'audit/audit.c',
+    'audit/counts.c',
+    'audit/lines.c',
+    'audit/lists.c',
+    'audit/notes.c',
+    'audit/phases.c',
+    'audit/query_time.c',
+    'audit/table_checks.c',
+    'audit/transfers.c',
+    dependencies: dep_simulator,
+  ),
+  dependencies: dep_simulator,
+)
+audited_sim = executable('audited-sim', 'audit/main.c', dependencies: [dep_audit, dep_sim_program])
+
 # The two longest tests start early, so that they do not run alone at the end.
 test(
   'sim',
@@ -61,7 +80,7 @@ foreach name, seeds : {'backfill': '3', 'indexes': '4', 'locks': '8'}
   test(
     'sim_' + name,
     sim_short,
-    args: [seeds, lockstep_sim, '--machine', builds[0], '--second', builds[1]],
+    args: [seeds, audited_sim, '--machine', builds[0], '--second', builds[1]],
     suite: ['sim'] + slow_suites,
     env: cpu_limit['300s'],
     timeout: blocked_timeout,
@@ -70,7 +89,7 @@ endforeach
 foreach name : ['linearizable', 'transfers']
   test(
     'sim_' + name,
-    executable('test_sim_' + name, 'test_' + name + '.c', dependencies: [dep_simulator, dep_unit]),
+    executable('test_sim_' + name, 'test_' + name + '.c', dependencies: [dep_audit, dep_unit]),
     suite: 'sim',
     env: test_env + cpu_limit['60s'],
     timeout: blocked_timeout,

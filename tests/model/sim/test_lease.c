@@ -85,7 +85,7 @@ int main(int argc, char **argv)
         fprintf(stderr, "usage: test_lease MACHINE.so\n%s\n", why);
         return 2;
     }
-    workload = workload_open(copies_fresh(copies, 0), NULL, NULL, why, sizeof why);
+    workload = workload_open(copies_fresh(copies, 0), NULL, NULL, NULL, why, sizeof why);
     if (workload == NULL) return 2;
     for (uint64_t seed = 1; seed <= SEEDS && (found == 0 || seed <= SEEDS_TO_HOLD); seed++) {
         if (seed <= SEEDS_TO_HOLD && !holds(seed, BEARABLE_PPM, true, said, sizeof said)) {

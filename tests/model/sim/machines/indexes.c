@@ -13,13 +13,13 @@
  *
  * Rules, defined in kit/sim/README.md: A43 unique-stays-unique; A44 indexes-equal-the-table; A45 scans-miss-own-writes;
  * A46 ids-rise. */
-#include "kit/sim/indexes.h"
+#include "tests/model/sim/audit/indexes.h"
 
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "kit/sim/locks.h"
+#include "tests/model/sim/audit/locks.h"
 #include "lockstep/table.h"
 
 enum { IDS = 16, KEYS = 64, RANKS = 8, CODES = 24, TAGS = 3 };

@@ -7,7 +7,7 @@
  * The map has "name/NAME" with the lock's ticket, in decimal in version 1, and in hexadecimal in version 2. The lock's timer has
  * the same name. The map also has a note for each timer and each job, which the handler removes. A handler that finds no note
  * has a fault, and so the seed fails. ../notes.c compares the notes with the runtime's lists. */
-#include "kit/sim/locks.h"
+#include "tests/model/sim/audit/locks.h"
 
 #include <inttypes.h>
 #include <stdio.h>

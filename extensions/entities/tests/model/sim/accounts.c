@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* accounts.c - entities that send each other money. kit/sim/audit.c reads these fields:
+/* accounts.c - entities that send each other money. tests/model/sim/audit/audit.c reads these fields:
  *   cents, sum, amount, tip   are money. All money adds up to 0, because accounts begin empty and may be overdrawn. The money
  *           is in entities and in messages. A job holds one cent, which its answer or its return gives back.
  *   due     is the time at which the handlers expect the entity's timer; 0 = never
  *   early   counts the timers that fired before that time
  *   overtaken  counts the deposits that came after a later deposit of the same sender, or twice
  *   strays  counts the answers and returned messages that belong to an earlier entity at the same address
- * kit/sim/transfers.c reads these fields in the events:
+ * tests/model/sim/audit/transfers.c reads these fields in the events:
  *   reply   is the number of a deferred reply: of a teller's last turn, or of the last transfer that another entity has received
  *   ticket  is the client's name for that transfer
  *   step    says what a teller's last turn has done; see accounts.h
@@ -19,7 +19,7 @@
 #include <string.h>
 
 #include "lockstep/entity.h"
-#include "kit/sim/accounts.h"
+#include "tests/model/sim/audit/accounts.h"
 
 enum { OVERDRAFT_CENTS = 2000, PAYEES = 12, SAVINGS_MAX = 4, ACCOUNTS = 6 };
 #define FROZEN_NS LOCKSTEP_MILLISECONDS(500 * VERSION)

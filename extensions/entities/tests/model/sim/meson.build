@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# The core's simulator runs the two versions of the accounts; see kit/sim/README.md.
+# The simulator of the core's tests runs the two versions of the accounts; see tests/model/sim/README.md.
 accounts = []
 foreach version : ['1', '2']
   accounts += shared_module(
@@ -14,7 +14,7 @@ endforeach
 test(
   'sim_accounts',
   sim_short,
-  args: ['16', lockstep_sim, '--machine', accounts[0], '--second', accounts[1]],
+  args: ['16', audited_sim, '--machine', accounts[0], '--second', accounts[1]],
   suite: ['sim'] + slow_suites,
   env: cpu_limit['300s'],
   timeout: blocked_timeout,

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* table_checks.c - the audit of tests/model/sim/machines/indexes.c. That state machine checks its own calls, and this
  * file collects the results, checks the state between calls, and watches the builds.
- * Rules, defined in README.md: A43 unique-stays-unique; A44 indexes-equal-the-table; A45 scans-miss-own-writes; A46
- * ids-rise; L21 builds-advance. */
+ * Rules, defined in kit/sim/README.md: A43 unique-stays-unique; A44 indexes-equal-the-table; A45
+ * scans-miss-own-writes; A46 ids-rise; L21 builds-advance. */
 #include <string.h>
 
 #include "base/assert.h"
-#include "kit/sim/audit.h"
-#include "kit/sim/indexes.h"
+#include "tests/model/sim/audit/audit.h"
+#include "tests/model/sim/audit/indexes.h"
 #include "statemachine/runtime.h"
 
 /* In a search, steps alternate with timers, and a step that ends a phase may leave the figures as they are. */
@@ -80,7 +80,7 @@ static void table_checks_count(const struct audit *audit, struct indexes_state s
     counts[COUNT_NOT_YET] += c->code == LOCKSTEP_NOT_YET;
     if (c->kind != AUDIT_TICK) return;
 
-    bool *is_searching = &audit->m->world->ticks.is_searching;
+    bool *is_searching = &audit->m->world->audit->is_searching;
     *is_searching |= audit->marked.kind == LOCKSTEP_TICK_AFTER_SKIP;
     *is_searching &= audit->table->due_ns(audit->machine) <= c->time_ns + 1;
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* lists.c - compares each index of the accounts (audit.h) with a full scan. The position chooses the direction, the
- * bounds and the size of the pages. Rule, defined in README.md: A30 indexes-equal-a-scan. */
+ * bounds and the size of the pages. Rule, defined in kit/sim/README.md: A30 indexes-equal-a-scan. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -8,7 +8,7 @@
 
 #include "base/assert.h"
 #include "base/text.h"
-#include "kit/sim/audit.h"
+#include "tests/model/sim/audit/audit.h"
 
 enum { ROWS_MAX = 256, PAGE_ROWS_MAX = 12, ARGUMENTS_BYTES = 256 };
 

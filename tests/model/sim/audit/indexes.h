@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* indexes.h - the facts that tests/model/sim/machines/indexes.c and table_checks.c share. */
-#ifndef LOCKSTEP_KIT_SIM_INDEXES_H
-#define LOCKSTEP_KIT_SIM_INDEXES_H
+#ifndef LOCKSTEP_TESTS_MODEL_SIM_AUDIT_INDEXES_H
+#define LOCKSTEP_TESTS_MODEL_SIM_AUDIT_INDEXES_H
 
 /* This query checks the promises of tables. It replies with a struct indexes_state, or is rejected with the promise
  * that the state or an earlier call has broken. */

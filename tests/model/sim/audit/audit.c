@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* audit.c - see audit.h. The sums come from the items of the state machine's lists, not from the state machine's own
  * counters.
- * Rules, defined in README.md: A19 money-stays; A20 timers-as-set; A26 quota-rejects-only-growth; A27
+ * Rules, defined in kit/sim/README.md: A19 money-stays; A20 timers-as-set; A26 quota-rejects-only-growth; A27
  * right-receiver.
  *
  * Comparing replicas cannot find a bug that all replicas share, such as a runtime that drops a message. The audit
  * finds those with a conservation law. In the accounts, every message and job carries money, and the total over
  * entities, waiting messages, jobs and dead letters must always be zero. The handlers also record in their entities
  * when they expect a timer, and whether a message arrived out of order. */
-#include "kit/sim/audit.h"
+#include "tests/model/sim/audit/audit.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -21,49 +21,39 @@
 #include "statemachine/records/json.h"
 #include "statemachine/records/notation.h"
 #include "kit/sim/workload.h"
+#include "tests/model/sim/audit/locks.h"
 
-enum { AUDIT_REQUEST_BYTES = 512, AUDIT_LINE_BYTES = 1024 };
+enum { AUDIT_LINE_BYTES = 1024 };
 
 static char query_reply[LOCKSTEP_REPLY_BYTES_MAX + 1];
-static size_t query_reply_bytes;
-static int32_t reply_code;
 
 static bool audit_is_of(const struct audit *audit, const char *machine)
 {
     return strcmp(audit->table->name, machine) == 0;
 }
 
-static void audit_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
-                         const void *bytes, size_t count)
+struct audit *audit_open(const struct inspection *process)
 {
-    (void)replies;
-    (void)outcome;
-    reply_code = code;
-    query_reply_bytes = count;
-    memcpy(query_reply, bytes, count);
+    struct audit *audit = malloc(sizeof *audit);
+    lk_assert(audit != NULL);
+    *audit = (struct audit){.m = process->m, .table = process->table, .machine = process->machine};
+    return audit;
 }
 
-/* Query the state machine directly, without going through the node. The reply is valid until the next query. */
-static struct slice audit_send(const struct audit *audit, enum pb_kind kind, struct slice request)
+void audit_close(struct audit *audit)
 {
-    struct lockstep_replies replies = {
-        .size = sizeof replies, .answer = audit_answer, .client = world_client_name(audit->m->world)};
-    int rc = audit->table->runtime->answer(audit->machine, kind, (const uint8_t *)request.data, request.size, &replies);
-    lk_assert(rc == 0);
-    return slice_of_bytes(query_reply, query_reply_bytes);
+    free(audit);
+}
+
+static struct inspection audit_process(const struct audit *audit)
+{
+    return (struct inspection){.m = audit->m, .table = audit->table, .machine = audit->machine};
 }
 
 void audit_call(const struct audit *audit, enum pb_kind kind, const void *request, void *ret)
 {
-    const struct pb_method *method = pb_method_of(kind);
-    char bytes[AUDIT_REQUEST_BYTES];
-    lk_assert(pb_bytes_as(method->request, request) <= sizeof bytes);
-
-    const struct slice response =
-        audit_send(audit, kind, slice_between(bytes, pb_write_as(method->request, bytes, request)));
-    if (reply_code != 0 || !pb_read_as(method->response, response, ret))
-        world_violated(audit->m->world, "n%u's state machine gives no response to %s, with the code %d",
-                       audit->m->i + 1, method->path, reply_code);
+    const struct inspection process = audit_process(audit);
+    inspection_call(&process, kind, request, ret);
 }
 
 char *audit_query(const struct audit *audit, const char *query, int32_t *ret_code)
@@ -72,12 +62,12 @@ char *audit_query(const struct audit *audit, const char *query, int32_t *ret_cod
     workload_translate(&operation, slice_of(query));
     lk_assert(operation.kind != KIND_PLAIN);
 
+    const struct inspection process = audit_process(audit);
     const struct slice response =
-        audit_send(audit, operation.kind, slice_of_bytes(operation.payload, operation.payload_bytes));
+        inspection_send(&process, operation.kind, slice_of_bytes(operation.payload, operation.payload_bytes), ret_code);
     free(operation.payload);
 
-    *ret_code = reply_code;
-    (void)workload_copy_reply(operation.kind, reply_code, response, query_reply, sizeof query_reply);
+    (void)workload_copy_reply(operation.kind, *ret_code, response, query_reply, sizeof query_reply);
     return query_reply;
 }
 
@@ -227,7 +217,7 @@ void audit_state(const struct audit *audit, log_position position, int64_t dropp
     if (audit_is_of(audit, AUDIT_LOCKS)) notes_check(audit, dropped_cents);
     if (audit_is_of(audit, AUDIT_INDEXES)) {
         (void)table_checks_state(audit);
-        if (is_converted && m->world->ticks.is_searching) m->world->counts[COUNT_CONVERTED_SEARCHES]++;
+        if (is_converted && m->world->audit->is_searching) m->world->counts[COUNT_CONVERTED_SEARCHES]++;
     }
     if (!audit_is_of(audit, AUDIT_ACCOUNTS)) return;
 
@@ -283,14 +273,15 @@ static enum audit_kind audit_kind_of(uint32_t method)
     }
 }
 
-int64_t audit_begin(struct audit *audit, const struct lockstep_command *command, bool counts)
+/* Returns the money that the command deletes at an operator's request. A timer or a job of the locks counts as a
+ * cent. */
+static int64_t audit_open_command(struct audit *audit, const struct lockstep_command *command, bool counts)
 {
     struct audit_command *c = &audit->command;
     struct world *world = audit->m->world;
     const struct pb_method *method = pb_method_of(command->kind);
     union pb_any request;
     const bool has_indexes = audit_is_of(audit, AUDIT_INDEXES);
-    if (!audit_is_of(audit, AUDIT_ACCOUNTS) && !audit_is_of(audit, AUDIT_LOCKS) && !has_indexes) return 0;
 
     const bool is_read =
         method != NULL &&
@@ -318,9 +309,10 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
     return dropped.cents;
 }
 
-const struct lockstep_command *audit_mark(struct audit *audit, const struct lockstep_command *command)
+/* The command as the state machine must get it: resumed_ns is odd if and only if a dead letter is sent again.
+ * The term is 0 if a timer may crash in this tick. A replay may lack that mark, so no state may depend on its field. */
+static const struct lockstep_command *audit_mark(struct audit *audit, const struct lockstep_command *command)
 {
-    if (!audit->command.is_open) return command;
     const bool may_crash = !audit_is_of(audit, AUDIT_ACCOUNTS) && audit->command.kind == AUDIT_TICK &&
                            command->position <= audit->m->world->ticks.may_crash_last;
 
@@ -329,6 +321,13 @@ const struct lockstep_command *audit_mark(struct audit *audit, const struct lock
     if (audit->command.kind == AUDIT_AGAIN) audit->marked.resumed_ns |= 1;
     if (may_crash) audit->marked.term = 0;
     return &audit->marked;
+}
+
+const struct lockstep_command *audit_begin(struct audit *audit, const struct lockstep_command *command, bool counts,
+                                           int64_t *dropped_cents)
+{
+    *dropped_cents += audit_open_command(audit, command, counts);
+    return audit_mark(audit, command);
 }
 
 void audit_event(struct audit *audit, struct lockstep_payload name, struct lockstep_payload content)
@@ -357,12 +356,15 @@ void audit_event(struct audit *audit, struct lockstep_payload name, struct locks
     if (strstr(line, "no field") != NULL) counts[COUNT_UNREADABLE]++;
 }
 
-void audit_answered(struct audit *audit, int32_t code, const void *bytes, size_t count)
+bool audit_answered(struct audit *audit, int32_t code, const void *bytes, size_t count)
 {
     struct audit_command *c = &audit->command;
+    if (code == LOCKS_CODE_CRASHED && c->is_open) return false;
+
     c->code = code;
     if (c->is_first)
         (void)workload_copy_reply(c->method, code, slice_of_bytes(bytes, count), c->reply, sizeof c->reply);
+    return true;
 }
 
 /* Return how many bytes this command may add above the quota by keeping replies. Kept replies have an allowance of
@@ -409,7 +411,7 @@ static void audit_check_quota(const struct audit *audit, const struct pb_usage *
     if (wrong != NULL) world_violated(audit->m->world, "A26: a command on n%u %s", audit->m->i + 1, wrong);
 }
 
-/* Count the edge cases that this command has reached. main.c fails a run in which a case never occurred. */
+/* Count the edge cases that this command has reached. counts.c fails a run in which a case never occurred. */
 static void audit_count(const struct audit *audit, const struct pb_usage *after)
 {
     const struct audit_command *c = &audit->command;
@@ -422,8 +424,8 @@ static void audit_count(const struct audit *audit, const struct pb_usage *after)
     if (after->failed_jobs > c->usage.failed_jobs) counts[COUNT_FAILED_JOBS]++;
     if (c->kind == AUDIT_AGAIN && c->code == 0) counts[COUNT_SENT_AGAIN]++;
 
-    world->audit.has_accounts = true;
-    world->audit.is_drained |=
+    world->audit->has_accounts = true;
+    world->audit->is_drained |=
         after->quota == AUDIT_QUOTA_LAST && after->waiting_messages == 0 && after->pending_replies == 0;
 }
 
@@ -444,9 +446,9 @@ static void audit_end_for_accounts(struct audit *audit, const struct pb_usage *a
                       audit->m->world->counts[COUNT_TICKS_AFTER_SKIP] == 0 ? audit->tick_ns : 0);
 }
 
-void audit_end(struct audit *audit)
+bool audit_end(struct audit *audit)
 {
-    if (!audit->command.is_open) return;
+    if (!audit->command.is_open) return !audit->has_bad_rows;
     const struct pb_usage after = audit_read_usage(audit);
     if (audit_is_of(audit, AUDIT_LOCKS))
         notes_end(audit, &after);
@@ -455,17 +457,7 @@ void audit_end(struct audit *audit)
     else
         audit_end_for_accounts(audit, &after);
     audit->command = (struct audit_command){0};
-}
-
-bool audit_may_limit_keys(const struct audit *audit)
-{
-    enum { ACCOUNTS_KEPT_BYTES_MAX = 512 }; /* a row with the longest reply of the accounts */
-    const struct pb_usage usage = audit_read_usage(audit);
-
-    uint64_t kept_bytes_max = usage.kept_replies > 0 ? usage.bytes - usage.index_bytes : 0;
-    if (audit_is_of(audit, AUDIT_ACCOUNTS))
-        kept_bytes_max = MIN(kept_bytes_max, usage.kept_replies * ACCOUNTS_KEPT_BYTES_MAX);
-    return kept_bytes_max > usage.quota / 8;
+    return !audit->has_bad_rows;
 }
 
 bool audit_forces_upgrade(const struct audit *audit)

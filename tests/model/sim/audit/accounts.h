@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* accounts.h - the values that kit/sim/transfers.c must know of the tellers in accounts.c. */
-#ifndef LOCKSTEP_KIT_SIM_ACCOUNTS_H
-#define LOCKSTEP_KIT_SIM_ACCOUNTS_H
+/* accounts.h - the values that tests/model/sim/audit/transfers.c must know of the tellers in accounts.c. */
+#ifndef LOCKSTEP_TESTS_MODEL_SIM_AUDIT_ACCOUNTS_H
+#define LOCKSTEP_TESTS_MODEL_SIM_AUDIT_ACCOUNTS_H
 
 #include <inttypes.h>
 

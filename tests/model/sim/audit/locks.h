@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* locks.h - the facts that tests/model/sim/machines/locks.c and its audit share. */
-#ifndef LOCKSTEP_KIT_SIM_LOCKS_H
-#define LOCKSTEP_KIT_SIM_LOCKS_H
+#ifndef LOCKSTEP_TESTS_MODEL_SIM_AUDIT_LOCKS_H
+#define LOCKSTEP_TESTS_MODEL_SIM_AUDIT_LOCKS_H
 
 /* The beginnings of the keys under which the state machine notes the timers and the jobs that are still to come. */
 #define LOCKS_TIMER_NOTE "timer/" /* and the timer's bytes; the value is the timer's time, in decimal */

@@ -4,7 +4,7 @@
  * The clients' own queries cannot show that, because their commands keep the time fresh. So a single query, the
  * *probe*, is sent while the clients rest. */
 #include "server/node/layers.h"
-#include "kit/sim/world.h"
+#include "tests/model/sim/audit/audit.h"
 
 /* The leader's log time; 0 = no member leads. */
 static uint64_t query_time_log_ns(const struct world *world)
@@ -21,8 +21,8 @@ void query_time_probe(struct world *world)
     struct member *m = &world->members[random_between(&world->random, 0, world->plan.nodes - 1)];
     if (!world_serves(m)) return;
 
-    world->probe.asked_ns = world->now_ns;
-    world->probe.log_ns = query_time_log_ns(world);
+    world->audit->probe.asked_ns = world->now_ns;
+    world->audit->probe.log_ns = query_time_log_ns(world);
     (void)node_query(m->host.node, &query, false, SIM_PROBE);
     sim_host_wake(&m->host, NODE_LOOP);
 }
@@ -33,10 +33,10 @@ void query_time_check(struct member *m, uint64_t seen_ns)
 
     /* The leader pauses its ticks after a skip, and waits only about a second for a tick. */
     const bool may_pause = world->ticks.has_failure || world->ticks.crashed != 0;
-    const bool may_have_given_up = world->now_ns - world->probe.asked_ns > 900 * SIM_MS;
+    const bool may_have_given_up = world->now_ns - world->audit->probe.asked_ns > 900 * SIM_MS;
     if (may_pause || may_have_given_up) return;
 
-    if (seen_ns + SIM_S < world->probe.log_ns)
+    if (seen_ns + SIM_S < world->audit->probe.log_ns)
         world_violated(world, "A40: a query on n%u sees a time that is %llu ms old", m->i + 1,
-                       (unsigned long long)((world->probe.log_ns - seen_ns) / SIM_MS));
+                       (unsigned long long)((world->audit->probe.log_ns - seen_ns) / SIM_MS));
 }

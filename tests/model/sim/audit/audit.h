@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* audit.h - checks three state machines through their queries: the locks and the indexes (tests/model/sim/machines/),
- * and the accounts (extensions/entities/tests/model/sim/accounts.c). Does nothing for other state machines.
- * The witness calls these functions between commands, when the state machine's state is complete. */
-#ifndef LOCKSTEP_KIT_SIM_AUDIT_H
-#define LOCKSTEP_KIT_SIM_AUDIT_H
+ * and the accounts (extensions/entities/tests/model/sim/accounts.c). All files of this directory share this header.
+ * The simulator calls them only through the table in main.c; kit/sim/hooks.h has the contracts. Thread: one. */
+#ifndef LOCKSTEP_TESTS_MODEL_SIM_AUDIT_AUDIT_H
+#define LOCKSTEP_TESTS_MODEL_SIM_AUDIT_AUDIT_H
 
 #include "proto/api/methods.h"
+#include "kit/sim/inspection.h"
 #include "kit/sim/world.h"
 
 #define AUDIT_ACCOUNTS "sim-accounts"
@@ -17,7 +18,69 @@
 #define AUDIT_LOCKS_LAST_LINE "! .limits {\"quota\":999999999}"
 enum { AUDIT_QUOTA_LAST = 999999999 };
 
-/* For one machine. The witness sets the first three members, and zeroes the others. */
+/* The cases that the summary counts, after those of enum count. */
+enum audit_count {
+    /* Only for the accounts. */
+    COUNT_WAITED = COUNTS,
+    COUNT_CONVERTED_WAITING,
+    COUNT_PASSED_QUOTA,
+    COUNT_HELD_TICKS,
+    COUNT_FAILED_JOBS,
+    COUNT_BEYOND_TOTAL,
+    COUNT_LATE,
+    COUNT_UNREADABLE,
+    COUNT_SENT_AGAIN,
+    COUNT_DROPPED,
+    COUNT_INDEXED_ROWS,
+    COUNT_DURING_BACKFILL,
+    /* Only in the seeds with transfers. */
+    COUNT_REPLIES_AT_ONCE,
+    COUNT_REPLIES_LATER,
+    COUNT_REPLIES_BY_JOBS,
+    COUNT_REPLIES_TIMED_OUT,
+    COUNT_REPLIES_ENDED,
+    COUNT_REPLIES_LATE,
+    COUNT_RESULTS_FETCHED,
+    COUNT_CONVERTED_PENDING,
+    /* Only for tests/model/sim/machines/locks.c. */
+    COUNT_FIRED,
+    COUNT_ANSWERED,
+    COUNT_ANSWERED_AGAIN,
+    COUNT_RENEWED,
+    COUNT_GIVEN_UP,
+    COUNT_JOBS_LEFT_FAILED,
+    COUNT_ANSWERS_WAITED,
+    COUNT_REFUSED,
+    COUNT_BLAMED,
+    COUNT_RESENT,
+    /* Only for tests/model/sim/machines/indexes.c. */
+    COUNT_BESIDE_BUILDS,
+    COUNT_BESIDE_UNREADABLE,
+    COUNT_BESIDE_DUPLICATES,
+    COUNT_DUPLICATES_REJECTED,
+    COUNT_NOT_YET,
+    COUNT_CONVERTED_SEARCHES,
+    AUDIT_COUNTS_END,
+};
+static_assert((int)AUDIT_COUNTS_END <= COUNTS_WITH_HOOKS, "world.counts must have an element for each count");
+
+/* For one run. */
+struct audit_run {
+    bool has_accounts, has_locks;
+    bool is_drained;   /* the limits were lifted, and then no message, reply or timer was left waiting */
+    bool is_searching; /* the indexes have had work due ever since a tick was skipped (BG1) */
+    struct {
+        uint64_t asked_ns, log_ns; /* when the query with the tag SIM_PROBE was sent, and the leader's log time then */
+    } probe;
+    struct transfers {
+        struct transfer *list; /* by rising numbers of their replies */
+        struct awaited *awaited;
+        struct teller_turn *turns; /* by rising positions */
+        size_t count, awaited_count, turn_count;
+    } transfers;
+};
+
+/* For one process of a state machine. */
 struct audit {
     struct member *m;
     const struct lockstep_machine *table;
@@ -50,28 +113,47 @@ struct audit {
 /* Whether a backfill of this type, or with NULL of any, is unfinished. */
 bool audit_has_backfill(const struct audit *audit, const char *type);
 
-/* The state machine gets this command next. Returns the money that the command deletes at an operator's request. A
- * timer or a job of the locks counts as a cent.
- * counts  the state machine must agree with the truth */
-int64_t audit_begin(struct audit *audit, const struct lockstep_command *command, bool counts);
-/* The command as the state machine must get it, after audit_begin(): resumed_ns is odd if and only if a dead letter
- * is sent again.
- * The term is 0 if a timer may crash in this tick. A replay may lack that mark, so no state may depend on its
- * field. */
-const struct lockstep_command *audit_mark(struct audit *audit, const struct lockstep_command *command);
+/* --- the hooks --- */
+
+/* audit.c */
+struct audit *audit_open(const struct inspection *process);
+void audit_close(struct audit *audit);
+const struct lockstep_command *audit_begin(struct audit *audit, const struct lockstep_command *command, bool counts,
+                                           int64_t *dropped_cents);
 void audit_event(struct audit *audit, struct lockstep_payload name, struct lockstep_payload content);
-void audit_answered(struct audit *audit, int32_t code, const void *bytes, size_t count);
-/* The command is applied. */
-void audit_end(struct audit *audit);
-/* Look at the whole state. dropped_cents: the sum of audit_begin() over all commands. is_converted: by an upgrade,
- * just now. */
+bool audit_answered(struct audit *audit, int32_t code, const void *bytes, size_t count);
+bool audit_end(struct audit *audit);
 void audit_state(const struct audit *audit, log_position position, int64_t dropped_cents, bool is_converted);
-
-/* Whether the entities' kept replies may use over an eighth of the quota. Only then do shares limit new keys. */
-bool audit_may_limit_keys(const struct audit *audit);
-
-/* Whether a dry run must reject the state, although the simulation needs the upgrade. */
 bool audit_forces_upgrade(const struct audit *audit);
+
+/* counts.c */
+void audit_print_counts(const char *machine, const _Atomic uint64_t *counts);
+bool audit_is_untested(const char *machine, const _Atomic uint64_t *counts, uint64_t seeds, bool has_second);
+
+/* lines.c */
+extern const char *const accounts_commands[], *const accounts_transfers[], *const accounts_queries[];
+extern const char *const locks_commands[], *const locks_queries[];
+extern const char *const indexes_commands[], *const indexes_queries[];
+
+/* phases.c */
+/* For the indexes: upgrade often, and keep the clients busy enough to meet the builds. */
+void plan_meet_builds(struct sim_plan *plan);
+uint64_t audit_lag_think_ns(const struct world *world);
+void audit_run_phases(struct world *world);
+
+/* transfers.c */
+void transfers_close(struct world *world);
+void transfers_forget_from(struct world *world, log_position position); /* as checks_forget_from() */
+/* A client was told to send this query. Any client may do so, because all have the same name. */
+void transfers_await(struct world *world, const char *query);
+/* Now and then, make the operation such a query. Allocates its payload. */
+bool transfers_make_query(struct world *world, struct workload_operation *ret);
+void transfers_answered(struct world *world, uint64_t number, int32_t code, const char *text);
+
+/* query_time.c */
+/* Send a query to some member of a healthy cluster, and check the time that it sees (A40). */
+void query_time_probe(struct world *world);
+void query_time_check(struct member *m, uint64_t seen_ns);
 
 /* --- for transfers.c, lists.c, notes.c and table_checks.c --- */
 

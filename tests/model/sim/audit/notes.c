@@ -3,7 +3,7 @@
  * that its runtime lists.
  * The state machine itself finds a call that comes twice or early. This file finds the work that is lost, is left
  * over, or is late.
- * Rules, defined in README.md: A32 timers-fire-once; A33 jobs-end-once.
+ * Rules, defined in kit/sim/README.md: A32 timers-fire-once; A33 jobs-end-once.
  *
  * A *note* is a key that the state machine puts into its own map when it sets a timer or creates a job, and deletes
  * when that work ends. The notes are thus an independent list of the work that the runtime still owes. */
@@ -14,8 +14,8 @@
 
 #include "base/assert.h"
 #include "statemachine/runtime/background/background.h"
-#include "kit/sim/audit.h"
-#include "kit/sim/locks.h"
+#include "tests/model/sim/audit/audit.h"
+#include "tests/model/sim/audit/locks.h"
 
 enum { NOTE_KEY_BYTES = 64 };
 
@@ -208,6 +208,6 @@ void notes_end(struct audit *audit, const struct pb_usage *after)
     if (after->failed_jobs > c->usage.failed_jobs) world->counts[COUNT_JOBS_LEFT_FAILED]++;
     if (c->kind == AUDIT_AGAIN && c->code == 0) world->counts[COUNT_RESENT]++;
 
-    world->audit.has_locks = true;
-    world->audit.is_drained |= notes_are_drained(audit, after);
+    world->audit->has_locks = true;
+    world->audit->is_drained |= notes_are_drained(audit, after);
 }

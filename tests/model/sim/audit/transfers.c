@@ -5,7 +5,7 @@
  * The model learns what the handlers have done from the events of their entities, so it does not depend on the code
  * for replies.
  * Only the first replica that applies a command feeds the model; A8 compares the other replicas with that replica.
- * Rules, defined in README.md: A29 one-true-result; L11 callers-get-their-results.
+ * Rules, defined in kit/sim/README.md: A29 one-true-result; L11 callers-get-their-results.
  *
  * A client asks a *teller* entity to move money. The teller defers its reply until the receiver confirms or the
  * money comes back. Meanwhile the client is told "pending", with a reply number for fetching the result. Each
@@ -16,8 +16,8 @@
 
 #include "base/assert.h"
 #include "lockstep/entity.h"
-#include "kit/sim/audit.h"
-#include "kit/sim/accounts.h"
+#include "tests/model/sim/audit/audit.h"
+#include "tests/model/sim/audit/accounts.h"
 #include "kit/sim/workload.h"
 
 #define REPLY_QUERY ".reply teller/%u %" PRIu64
@@ -69,7 +69,7 @@ static bool transfer_has_result(const struct transfer *t, int32_t code, const ch
 
 void transfers_forget_from(struct world *world, log_position position)
 {
-    struct transfers *all = &world->transfers;
+    struct transfers *all = &world->audit->transfers;
     while (all->count > 0 && all->list[all->count - 1].begun >= position) all->count--;
     while (all->turn_count > 0 && all->turns[all->turn_count - 1].position >= position) all->turn_count--;
     for (struct transfer *t = all->list; t != NULL && t < all->list + all->count; t++) {
@@ -82,9 +82,9 @@ void transfers_forget_from(struct world *world, log_position position)
 
 void transfers_close(struct world *world)
 {
-    free(world->transfers.list);
-    free(world->transfers.awaited);
-    free(world->transfers.turns);
+    free(world->audit->transfers.list);
+    free(world->audit->transfers.awaited);
+    free(world->audit->transfers.turns);
 }
 
 /* --- the events of a command --- */
@@ -93,7 +93,7 @@ void transfers_close(struct world *world)
 static void transfer_begin(const struct audit *audit, unsigned teller, const char *line)
 {
     const struct audit_command *c = &audit->command;
-    struct transfers *all = &audit->m->world->transfers;
+    struct transfers *all = &audit->m->world->audit->transfers;
     const struct transfer t = {.teller = teller,
                                .ticket = (uint64_t)audit_number_after(line, "\"ticket\":"),
                                .number = (uint64_t)audit_number_after(line, "\"reply\":"),
@@ -133,7 +133,7 @@ static int64_t teller_last_turns(const struct transfers *all, unsigned teller)
 
 static void teller_event(struct audit *audit, unsigned teller, const char *line)
 {
-    struct transfers *all = &audit->m->world->transfers;
+    struct transfers *all = &audit->m->world->audit->transfers;
     const int64_t step = audit_number_after(line, "\"step\":");
     struct transfer *t = transfer_find(all, (uint64_t)audit_number_after(line, "\"reply\":"));
 
@@ -168,14 +168,14 @@ void transfers_event(struct audit *audit, const char *name, const char *line)
     if (audit_has_start(name, "teller/")) {
         teller_event(audit, (unsigned)audit_number_after(name, "/"), line);
     } else if (audit_has_start(name, ".reply/")) {
-        t = transfer_find(&world->transfers, (uint64_t)audit_number_after(name, "/"));
+        t = transfer_find(&world->audit->transfers, (uint64_t)audit_number_after(name, "/"));
         if (t == NULL || t->settled != 0 || t->is_announced)
             world_violated(world, "A29: the event %s is of no pending reply", name);
         t->is_announced = true;
     } else if (strcmp(name, ".dead-letter") == 0) {
         if (strstr(line, " reply teller/") != NULL) audit->command.late_replies++;
     } else {
-        t = transfer_find(&world->transfers, (uint64_t)audit_number_after(line, "\"reply\":"));
+        t = transfer_find(&world->audit->transfers, (uint64_t)audit_number_after(line, "\"reply\":"));
         if (t == NULL) return;
         if (t->returned != 0) transfer_violated(world, "A29", t, "is received, though its money is back", line);
         if (t->received == 0) t->received = audit->command.position;
@@ -211,7 +211,7 @@ static void transfer_check(const struct audit *audit, struct transfer *t)
     t->settled = c->position;
     t->settled_ns = c->time_ns;
 
-    enum count count = COUNT_REPLIES_LATER;
+    enum audit_count count = COUNT_REPLIES_LATER;
     if (is_new)
         count = COUNT_REPLIES_AT_ONCE;
     else if (code == LOCKSTEP_NO_REPLY)
@@ -227,7 +227,7 @@ void transfers_end(const struct audit *audit, int64_t pending, uint64_t due_ns)
 {
     const struct audit_command *c = &audit->command;
     struct world *world = audit->m->world;
-    struct transfers *all = &world->transfers;
+    struct transfers *all = &world->audit->transfers;
     unsigned delivered = 0;
     if (c->code == LOCKSTEP_PENDING && (all->count == 0 || all->list[all->count - 1].begun != c->position))
         world_violated(world, "A29: a client must wait for a turn that has not taken effect: %s", c->text);
@@ -252,7 +252,7 @@ void transfers_end(const struct audit *audit, int64_t pending, uint64_t due_ns)
 
 void transfers_await(struct world *world, const char *query)
 {
-    struct transfers *all = &world->transfers;
+    struct transfers *all = &world->audit->transfers;
     all->awaited = realloc(all->awaited, (all->awaited_count + 1) * sizeof *all->awaited);
     lk_assert(all->awaited != NULL);
     struct awaited *awaited = &all->awaited[all->awaited_count++];
@@ -262,8 +262,8 @@ void transfers_await(struct world *world, const char *query)
 
 bool transfers_make_query(struct world *world, struct workload_operation *ret)
 {
-    const struct transfers *all = &world->transfers;
-    if (all->awaited_count == 0 || !random_chance(&world->random, 1, world->audit.is_drained ? 1 : 5)) return false;
+    const struct transfers *all = &world->audit->transfers;
+    if (all->awaited_count == 0 || !random_chance(&world->random, 1, world->audit->is_drained ? 1 : 5)) return false;
 
     const struct awaited *awaited = &all->awaited[random_below(&world->random, all->awaited_count)];
     char line[64];
@@ -275,7 +275,7 @@ bool transfers_make_query(struct world *world, struct workload_operation *ret)
 
 void transfers_answered(struct world *world, uint64_t number, int32_t code, const char *text)
 {
-    struct transfers *all = &world->transfers;
+    struct transfers *all = &world->audit->transfers;
     const struct transfer *t = transfer_find(all, number);
     if (t == NULL && (world->incarnations == 0 || code != LOCKSTEP_NO_REPLY))
         world_violated(world, "L11: the reply %" PRIu64 " is of no transfer in the log: %s", number, text);
