@@ -4,7 +4,7 @@
  *   - A follower can never take an entry for which its ring has no space. So the newest configuration says how many
  *     bytes may be uncommitted, which is also the size of the largest entry: a quarter of the smallest ring among the
  *     members.
- *   - A node whose ring is too small for this number does not start (storage/open.c) and is not admitted
+ *   - A node whose ring is too small for this number does not start (storage/open/) and is not admitted
  *     (change.c).
  *   - A rolling restart raises the limits. Each node states its ring size in its handshake. When all members have
  *     space for more, the leader appends a configuration with the larger number.
