@@ -87,7 +87,7 @@ struct node_build {
     bool needs_own_commit;       /* a development build, which rejects peers built from another commit (U13) */
 };
 
-/* The defaults and ranges of the fields that a user can set are in the table of server/config/options.c. */
+/* The defaults and ranges of the fields that a user can set are in the table of server/config/settings.c. */
 struct node_options {
     char cluster[IDENTITY_NAME_BYTES_MAX];
     uint32_t member_count;
