@@ -14,6 +14,7 @@ import re
 import shutil
 import subprocess
 import sys
+import textwrap
 import urllib.parse
 
 import reference
@@ -28,6 +29,7 @@ PICTURES = (".png", ".svg")
 
 # Code is matched too, so that `handlers[0](x)` in an example is not taken for a link.
 CODE_OR_LINK = re.compile(r"^ *```.*?^ *```|`[^`]*`|\]\((?![a-z]+:)(?P<target>[^)#\s]+)", re.MULTILINE | re.DOTALL)
+TAB = re.compile(r"^(?P<fence>```\w+\n)// (?P<label>C\+\+|Rust|Go)\n(?P<rest>.*?^```\n)", re.MULTILINE | re.DOTALL)
 
 
 def resolve(path, target):
@@ -49,6 +51,11 @@ def page_of(path):
 
     page = f"source/{path}".replace("/.", "/_")  # MkDocs ignores hidden files
     return page if path.endswith((".md", *PICTURES)) else f"{page}.source.md"
+
+
+def with_tabs(text: str) -> str:
+    """A block of code whose first line names its language becomes a tab. MkDocs groups adjacent tabs."""
+    return TAB.sub(lambda tab: f'=== "{tab["label"]}"\n\n' + textwrap.indent(tab["fence"] + tab["rest"], "    "), text)
 
 
 def as_markdown(path):
@@ -92,6 +99,7 @@ def collect_pages():
         text = as_markdown(path)
         if path.endswith(".md") or (ROOT / path).is_dir():
             text, targets = relink(path, text)
+            text = with_tabs(text)
             pending += targets
         pages[page_of(path)] = text.encode()
 
@@ -182,7 +190,8 @@ def main():
     pages = collect_pages()
     add_reference(pages, build / "lockstep")
     pages[page_of(HOME)] = HOME_SETTINGS + pages[page_of(HOME)]
-    pages["site.css"] = (HERE / "site.css").read_bytes()
+    for name in ("site.css", "tabs.js"):
+        pages[name] = (HERE / name).read_bytes()
 
     shutil.rmtree(output, ignore_errors=True)
     for page, content in pages.items():

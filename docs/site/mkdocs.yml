@@ -18,11 +18,14 @@ theme:
       toggle: { icon: material/weather-sunny, name: Switch to light mode }
 
 extra_css: [site.css]
+extra_javascript: [tabs.js]
 
 markdown_extensions:
   - def_list
   - pymdownx.highlight
   - pymdownx.superfences
+  - pymdownx.tabbed:
+      alternate_style: true
   - toc:
       permalink: true
       toc_depth: 3

@@ -21,7 +21,7 @@ export default [
   },
   { files: ['**/*.{js,cjs,mjs}'], languageOptions: { globals: globals.node } },
   { files: ['**/*.html'], plugins: { html }, languageOptions: { globals: globals.browser } },
-  { files: ['server/api/monitoring/page.js'], languageOptions: { globals: globals.browser } },
+  { files: ['server/api/monitoring/page.js', 'docs/site/tabs.js'], languageOptions: { globals: globals.browser } },
   { files: ['extensions/*/examples/*/stream.js'], languageOptions: { globals: globals.sharedWorker } },
   // Puppeteer runs some functions of this file inside the page.
   { files: ['tests/system/browser/*.js'], languageOptions: { globals: globals.browser } },
