@@ -7,6 +7,8 @@
   2. docs/README.md links to every guide in docs/ and in extensions/NAME/docs/.
   3. The C code in README.md is a verbatim part of EXAMPLE, which the tests build and run.
   4. A link such as [`part_of_a_name`](test_file.py) names a test in that file.
+  5. A guide's blocks of code that begin with `// C++`, `// Rust` and `// Go` come as such a group of three. Each of
+     their paragraphs is a part of that language's file in TABS, which the tests build and run.
 
 Prints `file:line: what` for each violation and exits with 1. First it proves that it finds planted violations.
 """
@@ -20,6 +22,11 @@ import sys
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 INDEX = "docs/README.md"
 EXAMPLE = "examples/seats/seats.c"
+TABS = {
+    "C++": "examples/users/users.cpp",
+    "Rust": "examples/users/rust/users.rs",
+    "Go": "extensions/go/examples/users/users.go",
+}
 GUIDE = re.compile(r"(extensions/\w+/)?docs/(tutorial/)?[^/]+")
 EXTENSION = re.compile(r"extensions/(common|entities|typescript|sql|etcd|go)(?=/|$)|extensions(?=/README.md$)")
 
@@ -27,6 +34,7 @@ FENCED = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"`[^`\n]*`")
 LINK = re.compile(r"\]\((?![a-z]+:)([^)#\s]*)(?:#([^)\s]*))?\)")
 TEST_LINK = re.compile(r"\[`(\w+)`\]\(([^)]*test_\w+\.py)\)")
+TAB = re.compile(r"^```\w+\n// (C\+\+|Rust|Go)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
 def without(pattern, text):
@@ -57,8 +65,26 @@ def is_removed(target, tree):
     return extension is not None and f"{extension[0]}/README.md" not in tree
 
 
+def unindented(code):
+    return re.sub(r"(?m)^[ \t]+", "", code)
+
+
+def check_tabs(path, tree):
+    tabs = list(TAB.finditer(tree[path]))
+    if [tab[1] for tab in tabs] != list(TABS) * (len(tabs) // len(TABS)):
+        yield f"{path}:1: each group of tabs must have {', '.join(TABS)}"
+
+    for tab in tabs:
+        source = TABS[tab[1]]
+        if is_removed(source, tree):
+            continue
+        if any(paragraph not in unindented(tree[source]) for paragraph in unindented(tab[2]).split("\n\n")):
+            number = tree[path].count("\n", 0, tab.start()) + 1
+            yield f"{path}:{number}: this code is not in {source}"
+
+
 def check(tree):
-    """tree: {path: text} of all files and folders; only Markdown files, Python files and EXAMPLE need their text.
+    """tree: {path: text} of all files and folders; only Markdown, Python, EXAMPLE and TABS need their text.
 
     Yields the violations.
     """
@@ -78,6 +104,7 @@ def check(tree):
                     yield f"{path}:{number}: {target} has no test {name}"
         if GUIDE.fullmatch(path) and path != INDEX and path not in indexed:
             yield f"{path}:1: {INDEX} does not link to this guide"
+        yield from check_tabs(path, tree)
     quotes = re.findall(r"```c\n(.*?)```", tree["README.md"], re.DOTALL)
     if not quotes or any(quote not in tree[EXAMPLE] for quote in quotes):
         yield f"README.md:1: the handler must be a copy from {EXAMPLE}"
@@ -96,7 +123,8 @@ def read_tree():
         for name in [".", *names]:
             file = pathlib.Path(folder, name)
             path = file.relative_to(ROOT).as_posix()
-            tree[path] = file.read_text(encoding="utf-8") if path.endswith((".md", ".py")) or path == EXAMPLE else ""
+            needs_text = path.endswith((".md", ".py")) or path in (EXAMPLE, *TABS.values())
+            tree[path] = file.read_text(encoding="utf-8") if needs_text else ""
     return tree
 
 
@@ -109,6 +137,9 @@ def self_test():
         "test_a.py": "def test_it_works():",
         "docs/a.md": "# One, `two`\n[up](../README.md) [here](#one-two)\n```\n# comment\n```\n",
         EXAMPLE: "int x;\nf[0](x);\n",
+        "tabs.md": "".join(f"```x\n// {language}\nf();\n\nh();\n```\n" for language in TABS),
+        TABS["C++"]: "f();\ng();\nh();\n",
+        TABS["Rust"]: "    f();\n    h();\n",
     }
     planted = [
         ("docs/a.md", clean["docs/a.md"] + "![picture](b.png)\n", "docs/a.md:6: there is no docs/b.png"),
@@ -119,6 +150,8 @@ def self_test():
         ("extensions/sql/README.md", "", "there is no extensions/sql/docs/sql.md"),
         ("README.md", "no code\n", "must be a copy"),
         (EXAMPLE, "f[1](x);\n", "must be a copy"),
+        (TABS["Rust"], "f();\n", "tabs.md:7: this code is not in"),
+        ("tabs.md", "```cpp\n// C++\nf();\n```\n", "each group of tabs must have"),
     ]
     assert not list(check(clean)), list(check(clean))
     for path, text, expected in planted:

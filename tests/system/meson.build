@@ -174,7 +174,7 @@ system_tests = {
   'toolchain': ['toolchain', 'BuildSystems', 'Libraries', 'Sanitizers'],
   'truncation': ['truncation'],
   'tutorial': ['tutorial', 'Tutorial'],
-  'tutorial_rust': ['tutorial', 'TutorialInRust'],
+  'tutorial_rust': ['tutorial', 'TutorialInRust', 'TablesInRust'],
   'upgrade_plans': ['upgrade_plans', 'Rows', 'Indexes'],
   'upgrade_plans_changes': ['upgrade_plans', 'Changes'],
   'upgrade_plans_large': ['upgrade_plans', 'LargeTable'],

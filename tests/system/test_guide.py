@@ -9,21 +9,15 @@ import signal
 
 from harness import conda, process, settings
 from harness.case import main
-from harness.guides import VARYING, VARYING_WITH_UPGRADES, GuideCase, blurred, code_blocks, guide_blocks, steps
+from harness.guides import VARYING, VARYING_WITH_UPGRADES, GuideCase, blurred, code_blocks, steps
 from harness.waiting import until
 
 PYTHON_PLUGIN = '--plugin=protoc-gen-grpc="$(command -v grpc_python_plugin)"'
 README_BUG = "Finding bugs before your users do"
 LEASES_TEST = """
 #include <cassert>
-#include <map>
-#include <set>
-#include <string>
-#include <vector>
 
-#include <lockstep/machine.h>
-
-RECIPE
+#include "leases.hpp"
 
 int main()
 {
@@ -213,8 +207,6 @@ class Managed(GuideCase):
     def test_the_guide_shows_what_timers_and_jobs_do(self):
         self.follow(steps("docs/timers-and-jobs.md"))
         self.stop_local()
-        for quoted in code_blocks("docs/timers-and-jobs.md", "c"):
-            self.assertIn(quoted, (settings.SOURCE / "examples/billing/billing.c").read_text())
 
 
 class Data(GuideCase):
@@ -323,14 +315,27 @@ class Plain(GuideCase):
 
     def test_the_guide_shows_what_a_plain_machine_does(self):
         self.follow(steps(self.document))
+
+        # The template can be upgraded, and a snapshot that lacks a field is found.
+        lossy = "sed 's/machine, sizeof(struct state))/machine, 8)/' total.c > lossy.c"
+        self.follow(
+            [
+                ("lockstep local --machine total.so", "..."),
+                ("lockstep propose add 5", "5"),
+                ("""sed -i 's/version = "1"/version = "2"/' total.c && lockstep machine build total.c""", "..."),
+                ("lockstep machine upgrade total.so", "total 2 ... starts on ..."),
+                (f"{lossy} && lockstep machine build lossy.c", "..."),
+                ("lockstep machine test lossy.so total.txt", "...\nFAILED  snapshots: ...loses a part of the state..."),
+            ]
+        )
         self.stop_local()
         for quoted in code_blocks(self.document, "c"):
             self.assertIn(quoted, pathlib.Path(self.directory, "total.c").read_text())
 
     def test_a_lease_ends_unless_it_is_renewed_or_the_cluster_was_down(self):
-        (leases,) = guide_blocks("plain-machine.md", "Cancelling the orders of a vanished client", "cpp")
-        pathlib.Path(self.directory, "leases.cpp").write_text(LEASES_TEST.replace("RECIPE", leases))
-        self.follow([('c++ -std=c++20 -Wall -Werror -I"$TREE/sdk/include" leases.cpp -o leases && ./leases', "")])
+        pathlib.Path(self.directory, "leases.cpp").write_text(LEASES_TEST)
+        includes = '-I"$TREE/sdk/include" -I"$TREE/examples/leases"'
+        self.follow([(f"c++ -std=c++20 -Wall -Werror {includes} leases.cpp -o leases && ./leases", "")])
 
 
 class Service(GuideCase):
@@ -342,13 +347,12 @@ class Service(GuideCase):
         stream = next(i for i, (command, _) in enumerate(guide) if "/Follow" in command)
         (command, shown), output = guide[stream], pathlib.Path(self.directory, "stream.out")
         self.follow(guide[:stream])
-        self.check_code()
         curl = process.start(["bash", "-c", command], output)
         self.addCleanup(process.end, curl)
         until(output.read_text, settings.timeout(30), "the stream's first line")
         self.follow(guide[stream + 1 : stream + 2])
         until(lambda: output.read_text() == shown, settings.timeout(30), output.read_text)
-        self.follow(guide[stream + 2 :])
+        self.follow(steps("docs/service-reference.md"))
 
         # An upgrade ends the stream.
         self.follow(
@@ -361,32 +365,6 @@ class Service(GuideCase):
         curl.wait(settings.timeout(30))
         self.assertIn('"grpc_code":14', output.read_text())
         self.stop_local()
-
-    def check_code(self):
-        """Each block quotes the example, but the last block of C, which can be compiled."""
-        *quoted, plain = code_blocks(self.document, "c")
-        sources = pathlib.Path(self.directory, "bank.c").read_text()
-        for part in "...\n".join(quoted).split("...\n"):
-            self.assertIn(part, sources)
-        code, _, errors = process.run(
-            [
-                "cc",
-                "-fsyntax-only",
-                "-Wall",
-                "-Wextra",
-                "-Werror",
-                "-Wno-unused-function",
-                "-I",
-                settings.SOURCE / "sdk/include",
-                "-include",
-                "lockstep/service.h",
-                "-x",
-                "c",
-                "-",
-            ],
-            stdin=plain.encode(),
-        )
-        self.assertEqual(code, 0, errors)
 
 
 class ServiceWithGrpcurl(Service):

@@ -24,7 +24,7 @@ import shutil
 import signal
 import urllib.request
 
-from harness import network, process, rust, settings, stock_host
+from harness import network, process, rust, settings, stock_host, users
 from harness.case import Case, main, say
 from harness.waiting import until
 
@@ -294,49 +294,66 @@ class TutorialInRust(Translation, Tutorial):
 
 
 class Tables(Reader):
-    token = ""  # the last page token, for which the guide writes TOKEN
-
-    def run_command(self, host, command, shown):
-        output = super().run_command(host, command.replace("TOKEN", self.token), shown.replace("TOKEN", "..."))
-        self.token = "".join(re.findall(r'"next_page_token":"(\w+)"', output))
-
     def use_code(self, instruction, language, code):
-        if language == "c":
-            (self.project / "plain.c").write_text(code)
-        elif language != "text":
-            super().use_code(instruction, language, code)
+        """tests/links.py compares the code with the example."""
 
-    def check_recipes(self):
-        """Each recipe gets more rows than fit into two batches, and one row that must stay."""
-        script = []
-        for number in range(2100):
-            script.append("PutUser " + json.dumps({"id": f"u{number}", "email": f"{number}@", "team": "old"}))
-            script.append("LogIn " + json.dumps({"user": f"u{number}", "seconds": 3600}))
-        script += ['PutUser {"id":"stays","team":"older"}', 'LogIn {"user":"stays","seconds":10000}']
-        script += ['DeleteTeam {"team":"old"}', "+ 2h", "? .rows user", "? .rows session"]
-        script += ["+ 2h", "? .rows session", "? .timers", "? .dead-letters"]
-        (self.project / "recipes.txt").write_text("\n".join(script))
+    def edit(self, old, new):
+        source = self.project / "users.cpp"
+        self.assertEqual(source.read_text().count(old), 1, old)
+        source.write_text(source.read_text().replace(old, new))
 
-        words = [settings.PROGRAM, "machine", "run", "users.so", "recipes.txt", "-o", "json"]
-        code, out, errors = process.run(words, settings.timeout(120), **self.place(""))
-        self.assertEqual(code, 0, errors)
+    def check_pages(self):
+        self.run_command("", """lockstep call PutUser '{"id":"ada","email":"a@","team":"db","age":36}'""", "...")
+        self.run_command("", """lockstep call PutUser '{"id":"bob","email":"b@","team":"db","age":9}'""", "...")
+        self.run_command("", """lockstep call PutUser '{"id":"cy","email":"c@","team":"db","age":101}'""", "...")
 
-        lists = [call["reply"] for call in map(json.loads, out.splitlines()) if call["kind"] == "query"]
-        items = [[json.loads(line) for line in text.splitlines()[:-1]] for text in lists]  # the last line ends the page
-        self.assertEqual([[item.get("id") for item in page] for page in items], [["stays"], ["stays"], [], [], []])
+        first = self.run_command("", """lockstep call ListUsers '{"team":"db"}'""", "...bob...ada...")
+        request = json.dumps({"team": "db", "page_token": json.loads(first)["next_page_token"]})
+        last = '{"users":[{"id":"cy","email":"c@","team":"db","age":101}]}'
+        self.run_command("", f"lockstep call ListUsers '{request}'", last)
+
+    def check_changing_an_index(self):
+        """A changed function is rejected under the index's old name, and takes over under a new one."""
+        upgrade = "lockstep machine build users.cpp users.proto >/dev/null && lockstep machine upgrade users.so"
+        by_age, by_email = "Key(user.team(), user.age())", "Key(user.team(), user.email())"
+
+        self.edit(by_age, by_email)
+        self.run_command("", upgrade, "...\nlockstep: machine upgrade: ... add the index under a new name")
+
+        self.edit(by_email, by_age)
+        self.edit(
+            'constexpr Table<User> kUsers("user", kByEmail, kByTeam);',
+            f'constexpr Index<User> kByTeam2("team2", [](const User &user) {{ return {by_email}; }});\n'
+            'constexpr Table<User> kUsers("user", kByEmail, kByTeam, kByTeam2);',
+        )
+        self.edit("page(state, kByTeam,", "page(state, kUsers.is_ready(state, kByTeam2) ? kByTeam2 : kByTeam,")
+        self.run_command("", upgrade, "...")
+        self.run_command("", """lockstep call ListUsers '{"team":"db"}'""", "...ada...bob...")
 
     def test_the_guide_in_cpp_and_in_c(self):
+        shutil.copytree(users.EXAMPLE, self.project, dirs_exist_ok=True)
         self.follow(settings.SOURCE / "docs/tables.md")
-        self.run_command("", "lockstep machine replay --key user/bob", '...{"id":"bob","email":"bob@example.com",...')
+        users.check(self.project)
 
-        self.check_recipes()
+        self.check_pages()
+        self.run_command("", "lockstep show user/ada", 'user/ada {"id":"ada","email":"a@","team":"db","age":36}')
+        self.run_command("", "lockstep machine replay --key user/bob", '...{"id":"bob","email":"b@",...')
+        self.check_changing_an_index()
 
         # Two users with the team "t", of whom "b" is younger.
         (self.project / "plain.txt").write_text(
             "% 0a 01 61 1a 01 74 20 09\n% 0a 01 62 1a 01 74 20 02\n? t\n? .rows user/a\n"
         )
-        self.run_command("", "lockstep machine build plain.c users.proto", "...")
+        self.run_command("", "lockstep machine build users.c users.proto --out plain.so", "...")
         self.run_command("", "lockstep machine run plain.so plain.txt", '...b a...{"id":"a","team":"t","age":9}...')
+
+
+class TablesInRust(Case):
+    def test_the_example_of_the_guides_passes_its_checks(self):
+        with rust.with_prost() as environment:
+            users.build("rust", self.directory, environment)
+            users.run(rust.CLIPPY.split(), self.directory, environment)
+        users.check(self.directory)
 
 
 class ChangeFeed(Reader):

@@ -15,7 +15,7 @@ import urllib.request
 import grpc
 
 import table_cases
-from harness import go, guides, process, programs, settings
+from harness import go, process, programs, settings, users
 from harness.api import CALL_SECONDS, pb
 from harness.case import Case, main
 from test_machine import MachineCase
@@ -362,15 +362,10 @@ class Sources(Case):
         run_go(shop, "vet", "./...", "lockstep")
         programs.run(settings.PROGRAM, "machine", "run", shop_plugin, settings.SOURCE / "examples/shop/rules.txt")
 
-    def test_the_example_of_the_guide_passes_its_script(self):
-        votes = pathlib.Path(self.directory, "votes")
-        votes.mkdir()
-        for language, name in (("proto", "votes.proto"), ("go", "votes.go"), ("text", "votes.txt")):
-            (votes / name).write_text(guides.code_blocks("extensions/go/docs/go.md", language)[0])
-
-        votes_plugin = go.build(votes, "votes.go", "votes.proto")
-        out = programs.run(settings.PROGRAM, "machine", "run", votes_plugin, votes / "votes.txt")
-        self.assertIn("3 of 3 expectations held", out)
+    def test_the_example_of_the_guides_passes_its_checks(self):
+        users.build("go", self.directory, go.environment())
+        run_go(self.directory, "vet", "./...")
+        users.check(self.directory)
 
     def test_the_benchmark_measures_four_languages(self):
         options = ("--rounds", "1", "--seconds", "0.1", "--dir", self.directory)
