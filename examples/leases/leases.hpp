@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Leases for a plain state machine, which end unless their clients renew them. docs/plain-machine.md is the guide.
-#pragma once
+#ifndef LEASES_HPP
+#define LEASES_HPP
 
 #include <cstdint>
 #include <map>
@@ -43,3 +44,5 @@ struct Leases {
         return expired;
     }
 };
+
+#endif
