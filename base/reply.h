@@ -17,7 +17,10 @@ struct reply {
     /* Where the command is in the log. If a client sent the command twice, this is the copy that was applied.
      * For a query, index is the last log entry that was applied before the query ran, and position the last command. */
     raft_index index;
-    log_position position;
+    union {
+        log_position position;
+        raft_term leader_term; /* in the leader's answer to a follower's request for a read index */
+    };
     const uint8_t *body; /* the state machine's bytes; the reply does not own them */
     size_t body_bytes;
     bool is_repeated; /* the answer is that of an earlier copy */

@@ -198,9 +198,8 @@ int peer_handshake_read(const uint8_t *at, size_t bytes, struct transport_handsh
 
 void peer_handshake_reply_write(const struct peer_handshake_reply *reply, uint8_t to[PEER_HANDSHAKE_REPLY_BYTES])
 {
-    /* A rejection does not identify this node, so the name field is free to carry the leader's name. */
     struct transport_handshake handshake = reply->handshake;
-    if (!reply->accepted) memcpy(handshake.name, reply->known.leader, sizeof handshake.name);
+    if (!reply->accepted) memcpy(handshake.leader_name, reply->known.leader, sizeof handshake.leader_name);
     peer_handshake_write(&handshake, to);
 
     to += PEER_HANDSHAKE_BYTES;
@@ -232,8 +231,8 @@ int peer_handshake_reply_read(const uint8_t *at, size_t bytes, struct peer_hands
     if (r.code > 0 || r.accepted != (r.code == 0)) return LOCKSTEP_EPROTO;
 
     if (!r.accepted) {
-        memcpy(r.known.leader, r.handshake.name, sizeof r.known.leader);
-        memset(r.handshake.name, 0, sizeof r.handshake.name);
+        memcpy(r.known.leader, r.handshake.leader_name, sizeof r.known.leader);
+        memset(r.handshake.leader_name, 0, sizeof r.handshake.leader_name);
     }
 
     memcpy(r.reason, at + REPLY_REASON_AT, sizeof r.reason);

@@ -8,7 +8,7 @@
  *             40 configuration_index  48 promise_ns  56 ring_bytes  64 cluster, name, machine, machine_version: 64
  *             bytes each, padded with at least one zero  320 address, client: 272 bytes each, padded in the same way
  *             864 listen_host: 16 bytes  880 commit: 16 bytes, padded
- *   reply     0 handshake of the answering node; if rejected, only its format levels, and known.leader as the name
+ *   reply     0 handshake of the answering node; if rejected, only its format levels, and leader_name
  *             896 accepted u32  900 error code of a rejection, i32  904 known.boot  912 known.index  920 known.term
  *             928 known.from  936 reason: 256 bytes
  *

@@ -67,7 +67,12 @@ struct transport_handshake {
     uint64_t promise_ns;
     uint64_t ring_bytes; /* R10: the smallest ring among the members limits what a leader appends */
     char cluster[TRANSPORT_NAME_BYTES_MAX];
-    char name[TRANSPORT_NAME_BYTES_MAX];
+    union {
+        char name[TRANSPORT_NAME_BYTES_MAX];
+        /* On the wire, in a rejection, which does not identify its sender. peer_message.c moves it from and to
+         * transport_known.leader. */
+        char leader_name[TRANSPORT_NAME_BYTES_MAX];
+    };
     char machine[TRANSPORT_NAME_BYTES_MAX];
     char machine_version[TRANSPORT_NAME_BYTES_MAX];
     /* HOST:PORT of the node's peer port, to dial back, and of its client port, both from its own configuration file. */

@@ -23,6 +23,12 @@ struct shard {
     char endpoints[SHARD_ENDPOINTS_BYTES]; /* HOST:PORT, with commas */
 };
 
+/* What is stored in place of a shard's cluster id to fence the shard. It matches none of that shard's requests. */
+static inline uint64_t shard_fenced_cluster_id(uint64_t cluster_id)
+{
+    return ~cluster_id;
+}
+
 struct bucket_owner {
     uint64_t epoch;
     uint64_t shard; /* 0 = not known */

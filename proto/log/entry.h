@@ -13,7 +13,7 @@
  *   24 zero u64
  * client_bytes includes the name's final zero. It is 0 for a command without a name. shared_key_bytes is 0 or 16. Only
  * an entry of version 700 has shared ids, which statemachine/runner/sessions/key_id.h describes.
- * A command without a session may still have a seq, by which a forwarding follower recognises the command.
+ * The meaning of seq depends on the command; struct command_header has a name for each.
  *
  * A header is copied, checked, and only the copy is used. Nothing after a failed check is parsed.
  * header_crc covers body_crc and previous_crc, so a header_crc identifies an entry and all entries before it. */
@@ -63,7 +63,7 @@ enum entry_flag {
 enum command_kind {
     COMMAND_MACHINE = 0,
     /* session: id of the new session.
-     * seq: how many sessions the client may have (E9); 0 = no limit.
+     * session_limit: how many sessions the client may have (E9); 0 = no limit.
      * payload: if there is a limit and the client has no name, the client's address. */
     COMMAND_SESSION_OPEN = 1,
     COMMAND_SESSION_KEEP = 2,  /* session: id of the session */
@@ -126,7 +126,13 @@ struct command_header {
     uint8_t client_bytes;
     uint8_t shared_key_bytes;
     uint64_t session;
-    uint64_t seq;
+    union {
+        /* In a session, the command's number. With an idempotency key, the second half of the key's id, which may
+         * include a date (statemachine/runner/sessions/key_id.h). */
+        uint64_t seq;
+        uint64_t forward_id;    /* without a session: by this, a forwarding follower recognises its command (M13) */
+        uint64_t session_limit; /* of COMMAND_SESSION_OPEN */
+    };
     uint64_t mark; /* 0 in the log; marks a skipped command in the state machine's copy */
 };
 _Static_assert(sizeof(struct command_header) == COMMAND_HEADER_BYTES, "the struct must have the layout of the format");

@@ -284,7 +284,12 @@ uint64_t node_request_count(const struct node *node);
 
 struct node_command {
     uint16_t kind; /* enum command_kind */
-    uint64_t session, seq;
+    uint64_t session;
+    union { /* as in struct command_header */
+        uint64_t seq;
+        uint64_t forward_id;
+        uint64_t session_limit;
+    };
     uint64_t key_date_ms;     /* of a dated idempotency key, whose id lacks the date so far (key_id.h); otherwise 0 */
     struct key_id shared_key; /* the key's shared id, also without the date; zero = it has none */
     const char *client;       /* the name in the client's certificate; NULL = none */

@@ -385,7 +385,7 @@ static struct key_ids command_key_ids(uint64_t session, uint64_t seq, const uint
     if (shared_key == NULL) return ids;
 
     memcpy(&ids.shared, shared_key, sizeof ids.shared);
-    if (key_seq_is_dated(seq)) ids.shared.seq = key_seq_with_date(ids.shared.seq, seq >> KEY_DATE_SHIFT);
+    if (key_seq_is_dated(seq)) ids.shared.seq = key_seq_with_date(ids.shared.seq, key_seq_date_ms(seq));
     return ids;
 }
 
@@ -537,15 +537,14 @@ static void finish_command(struct runner *runner)
 }
 
 /* Apply COMMAND_SESSION_OPEN. The payload is the client's address, and the reply is the session's id (E1). */
-static void open_session(struct runner *runner, struct reply *ret)
+static void open_session(struct runner *runner, uint64_t session_limit, struct reply *ret)
 {
     struct lockstep_command *command = &runner->run.command;
     char address[COMMAND_CLIENT_BYTES_MAX] = "";
     if (command->payload_bytes < sizeof address) memcpy(address, command->payload, command->payload_bytes);
 
-    /* The quota travels in the command's seq, so all replicas enforce the same limit regardless of their settings
-     * (E9). */
-    if (command->seq != 0 && sessions_count_owned(runner->sessions, command->client, address) >= command->seq) {
+    /* The limit comes with the command, so all replicas enforce the same one regardless of their settings (E9). */
+    if (session_limit != 0 && sessions_count_owned(runner->sessions, command->client, address) >= session_limit) {
         ret->error = LOCKSTEP_EFULL;
         ret->code = SESSIONS_CODE_QUOTA;
         return;
@@ -627,7 +626,7 @@ static bool command_is_new(struct runner *runner, const struct lockstep_command 
 
 /* Handle a command that is not for the state machine: a session command, a copy of an applied command, a skipped
  * command, or a call of an unknown method (E10). false = the state machine must apply it. */
-static bool apply_in_runner(struct runner *runner)
+static bool apply_in_runner(struct runner *runner, const struct command_header *header)
 {
     const struct lockstep_command *command = &runner->run.command;
     struct reply answer = {.index = command->index, .position = command->position};
@@ -655,7 +654,7 @@ static bool apply_in_runner(struct runner *runner)
     case COMMAND_TICK_AFTER_SKIP: /* the version that asked for the tick may have been replaced since */
         if (runner->table.due_ns != NULL) return false;
         break;
-    case COMMAND_SESSION_OPEN: open_session(runner, &answer); break;
+    case COMMAND_SESSION_OPEN: open_session(runner, header->session_limit, &answer); break;
     case COMMAND_SESSION_KEEP: answer.error = sessions_keep(runner->sessions, command->session, command->client); break;
     case COMMAND_SESSION_CLOSE: answer.error = sessions_end(runner->sessions, command->session, command->client); break;
     default:
@@ -693,10 +692,10 @@ static void suspect_publish(struct runner *runner)
 static bool stage_command(struct runner *runner)
 {
     struct run *run = &runner->run;
+    struct command_view view;
     do {
         if (runner->stopped || !reserve_command(runner)) return false;
 
-        struct command_view view;
         bool found = entry_cursor_next(&run->cursor, &view);
         lk_assert(found);
 
@@ -709,7 +708,7 @@ static bool stage_command(struct runner *runner)
         run->command.payload_bytes = view.header.bytes;
         run->command.client = view.client;
         run->command.shared_key = command_shared_key(&view);
-    } while (apply_in_runner(runner));
+    } while (apply_in_runner(runner, &view.header));
 
     run->state = COMMAND_STAGED;
     run->event_count = 0;

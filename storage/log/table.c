@@ -19,12 +19,18 @@ enum {
 
 struct place_bytes {
     uint64_t seq;
-    /* The complement of the record's `boot` if that start keeps a spare page. Releases before 0.6 accept any value, and
-     * never write this one. So the mark needs no format level, and lapses when such a release starts. */
-    uint64_t spare_mark;
+    uint64_t spare_mark; /* see spare_page_mark() */
     uint64_t lap, offset;
     uint32_t crc;
 } __attribute__((packed));
+
+/* The spare_mark of a record whose start `boot` keeps a spare page. Any other value means that it keeps none. Releases
+ * before 0.6 store a start's number there, and accept any value. So the mark needs no format level, and lapses when such
+ * a release starts. */
+static uint64_t spare_page_mark(uint64_t boot)
+{
+    return ~boot;
+}
 
 struct state_bytes {
     uint32_t magic, crc, format, group;
@@ -91,7 +97,7 @@ int table_state_read(const struct kv *kv, struct kv_txn *txn, struct table_state
                                 .member_id = bytes.member_id,
                                 .journal_id = bytes.journal_id,
                                 .boot = bytes.boot,
-                                .keeps_spare_page = bytes.checkpoint.spare_mark == ~bytes.boot,
+                                .keeps_spare_page = bytes.checkpoint.spare_mark == spare_page_mark(bytes.boot),
                                 .shape = {.bytes = bytes.journal_bytes, .frame_bytes_max = bytes.frame_bytes_max},
                                 .hard_state = {.term = bytes.term, .vote = bytes.vote},
                                 .base = base_from_bytes(&bytes.base),
@@ -117,6 +123,7 @@ int table_state_write(const struct kv *kv, struct kv_txn *txn, const struct tabl
     /* A record without SSTables has the first layout. */
     const uint32_t format =
         state->manifest.count != 0 ? FORMAT_WRITTEN(STATE_RECORD, FORMAT_LEVEL_MIN) : FORMAT_LEVEL_FIRST;
+    const uint64_t spare_mark = state->keeps_spare_page ? spare_page_mark(state->boot) : state->boot;
     struct state_bytes bytes = {.magic = STATE_MAGIC,
                                 .format = format,
                                 .group = state->group,
@@ -131,7 +138,7 @@ int table_state_write(const struct kv *kv, struct kv_txn *txn, const struct tabl
                                 .last_crc = state->last_crc,
                                 .last_index = state->last_index,
                                 .checkpoint = {.seq = state->checkpoint.seq,
-                                               .spare_mark = state->keeps_spare_page ? ~state->boot : state->boot,
+                                               .spare_mark = spare_mark,
                                                .lap = state->checkpoint.lap,
                                                .offset = state->checkpoint.offset,
                                                .crc = state->checkpoint.crc},

@@ -471,7 +471,7 @@ static int rejoin_record_clusters(struct group *group)
         /* An abandoned shard gets a false id, so that the other shards reject its requests if it comes back. */
         uint64_t cluster_id = shard->cluster_id;
         if (member->is_given_up)
-            cluster_id = ~shard->cluster_id;
+            cluster_id = shard_fenced_cluster_id(shard->cluster_id);
         else if (shard_map_has(&group->map, number))
             cluster_id = member->cluster_id;
 

@@ -20,7 +20,7 @@ static void session_propose(struct call *call, enum command_kind kind, uint64_t 
     uint64_t limit = quota_limit(api, QUOTA_SESSIONS);
     if (kind == COMMAND_SESSION_OPEN && limit != UINT64_MAX) {
         const char *address = command.client == NULL ? call->connection->quota->client : "";
-        command.seq = limit;
+        command.session_limit = limit;
         command.payload = (const uint8_t *)address;
         command.payload_bytes = (uint32_t)strlen(address);
     }

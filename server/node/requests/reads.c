@@ -241,10 +241,9 @@ static void read_release(struct requests *requests, struct node_read *read, int 
         return;
     }
 
-    /* The reply to a request for an index carries our term in its `position` field; see forwards.c. */
     if (error == 0 && read->index_only) {
         read_settle(requests, read->query,
-                    &(struct reply){.index = index, .position = raft_current_term(requests->raft)});
+                    &(struct reply){.index = index, .leader_term = raft_current_term(requests->raft)});
         return;
     }
 

@@ -90,10 +90,10 @@ static void unknown_outcomes_search_entry(struct node_unknown_outcomes *unknowns
     if (header.type != ENTRY_COMMANDS) return;
 
     for (struct entry_cursor cursor = entry_cursor(entry, &header); entry_cursor_next(&cursor, &command);) {
-        /* A former leader knows its commands by position. A forwarded command carries the forward's id as its seq. */
+        /* A former leader knows its commands by position, and a follower by the id of its forward. */
         unknown_outcomes_match(unknowns, header.term, true, command.position, command.position);
         if (command.header.session == 0)
-            unknown_outcomes_match(unknowns, header.term, false, command.header.seq, command.position);
+            unknown_outcomes_match(unknowns, header.term, false, command.header.forward_id, command.position);
     }
 }
 

@@ -359,9 +359,15 @@ bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
     const uint8_t *body = record.bytes + sizeof head;
     *ret = (struct runner_answer){
         .position = head.copy_position,
-        .reply = {head.error, head.code, head.index, head.position, body, body_bytes,
+        .reply = {.error = head.error,
+                  .code = head.code,
+                  .index = head.index,
+                  .position = head.position,
+                  .body = body,
+                  .body_bytes = body_bytes,
                   .is_repeated = head.copy_position != 0 && head.position != head.copy_position,
-                  .is_provisional = head.is_provisional != 0, .has_cost = head.copy_position != 0,
+                  .is_provisional = head.is_provisional != 0,
+                  .has_cost = head.copy_position != 0,
                   .cost_ms = (uint16_t)head.cost_ms},
     };
 

@@ -108,7 +108,7 @@ struct key_id key_id_of(const char *client, const void *text, size_t text_bytes)
     memcpy(&id, digest, sizeof id);
 
     /* Bit 63 distinguishes a key from a session, and seq 0 is not valid in a command. */
-    return (struct key_id){(id.session & ~LOCKSTEP_KEY_IS_BRIEF) | UINT64_C(1) << 63, id.seq | 1};
+    return (struct key_id){(id.session & ~LOCKSTEP_KEY_IS_BRIEF) | UINT64_C(1) << 63, key_seq_as_ordinary(id.seq)};
 }
 
 uint64_t key_text_date_ms(const char *text, size_t text_bytes)

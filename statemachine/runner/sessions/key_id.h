@@ -62,6 +62,18 @@ static inline bool key_seq_is_dated(uint64_t seq)
     return seq % 2 == 0;
 }
 
+/* The date that key_seq_with_date() has put into a seq. It outlasts key_seq_as_ordinary(). */
+static inline uint64_t key_seq_date_ms(uint64_t seq)
+{
+    return seq >> KEY_DATE_SHIFT;
+}
+
+/* The seq under which a key is stored if its date does not count. */
+static inline uint64_t key_seq_as_ordinary(uint64_t seq)
+{
+    return seq | 1;
+}
+
 /* Whether key_id_of() can return this id. */
 static inline bool key_id_is_valid(struct key_id id)
 {

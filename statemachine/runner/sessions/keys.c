@@ -196,7 +196,7 @@ static void keys_release_ordinary(struct keys *keys)
  * others. */
 static bool keys_cover_with_horizon(struct keys *keys, const struct key *key, uint64_t time_ns)
 {
-    const uint64_t date_ms = key->id.seq >> KEY_DATE_SHIFT;
+    const uint64_t date_ms = key_seq_date_ms(key->id.seq);
     if (date_ms + KEY_DATE_BEHIND_MS > time_ns / LOCKSTEP_MILLISECONDS(1)) return false;
 
     keys->marks.horizon_ms = MAX(keys->marks.horizon_ms, date_ms);
@@ -215,7 +215,7 @@ static bool keys_parked_has_expired(const struct keys *keys, uint64_t time_ns)
 {
     if (key_ring_count(&keys->parked) == 0) return false;
 
-    const uint64_t date_ms = key_ring_at(&keys->parked, 0)->key.id.seq >> KEY_DATE_SHIFT;
+    const uint64_t date_ms = key_seq_date_ms(key_ring_at(&keys->parked, 0)->key.id.seq);
     return LOCKSTEP_MILLISECONDS(date_ms) + KEYS_KEPT_NS <= time_ns;
 }
 
@@ -243,7 +243,7 @@ static void keys_evict_ordinary(struct keys *keys, uint64_t time_ns)
 static void keys_evict_dated(struct keys *keys)
 {
     const struct key *oldest = &key_ring_at(&keys->dated, 0)->key;
-    uint64_t date_ms = oldest->id.seq >> KEY_DATE_SHIFT;
+    uint64_t date_ms = key_seq_date_ms(oldest->id.seq);
 
     /* A key from before a rewind must not move the horizon to the dates that clients use now. */
     if (keys->marks.rewound_count > 0) {
@@ -291,7 +291,7 @@ static bool keys_evict_dated_block(struct keys *keys)
     if (block == NULL || keys->marks.rewound_count > 0) return false;
     if (!keys_dated_has_expired(keys, KEY_BLOCK_KEYS - 1)) return false;
 
-    keys->marks.horizon_ms = MAX(keys->marks.horizon_ms, block->seq_max >> KEY_DATE_SHIFT);
+    keys->marks.horizon_ms = MAX(keys->marks.horizon_ms, key_seq_date_ms(block->seq_max));
     keys->marks.evicted_ns = key_ring_at(&keys->dated, KEY_BLOCK_KEYS - 1)->key.added_ns;
     key_ring_pop_block(&keys->dated);
     return true;
@@ -364,14 +364,14 @@ static enum key_verdict keys_admit_ordinary(struct keys *keys, const char *clien
 enum key_verdict keys_admit(struct keys *keys, struct key_id id, const char *client, uint64_t time_ns)
 {
     const bool has_date = key_seq_is_dated(id.seq) && keys->retention_ns != 0;
-    const uint64_t date_ms = id.seq >> KEY_DATE_SHIFT;
+    const uint64_t date_ms = key_seq_date_ms(id.seq);
     keys->admitted_id = id;
     keys->admitted_tag = 0;
     if (has_date && date_ms <= time_ns / LOCKSTEP_MILLISECONDS(1) + KEY_DATE_AHEAD_MS)
         return keys_admit_dated(keys, date_ms);
 
     /* A date in the future does not count, or else one client could move the horizon beyond everybody's keys. */
-    keys->admitted_id.seq |= 1;
+    keys->admitted_id.seq = key_seq_as_ordinary(id.seq);
     if (has_date) keys->admitted_tag = KEY_TAG_HAS_DATE;
     return keys_admit_ordinary(keys, client, time_ns);
 }

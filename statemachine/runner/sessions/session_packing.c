@@ -164,7 +164,7 @@ static uint64_t packed_write_keys(struct lockstep_writer *writer, struct key_rec
 
         const struct key *key = &slot.key;
         const uint64_t low_seq = key->id.seq % (UINT64_C(1) << KEY_DATE_SHIFT);
-        const struct packed_members members = {{[OF_KEY_DATE] = key->id.seq >> KEY_DATE_SHIFT,
+        const struct packed_members members = {{[OF_KEY_DATE] = key_seq_date_ms(key->id.seq),
                                                 [OF_KEY_POSITION] = key->position,
                                                 [OF_KEY_ADDED_NS] = key->added_ns,
                                                 [OF_KEY_CODE] = (uint32_t)key->code,

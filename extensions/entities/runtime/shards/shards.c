@@ -282,7 +282,7 @@ int32_t shards_fence(struct entities *e, struct pb_fence_request request)
 
     /* Any stored id other than the actual one makes shards_are_fenced() true. */
     if (code == 0 && request.cluster_id == e->cluster_id && request.generation > shard_map_generation(&e->shards->map))
-        e->metadata.shard.cluster_id = ~e->cluster_id;
+        e->metadata.shard.cluster_id = shard_fenced_cluster_id(e->cluster_id);
     return code;
 }
 

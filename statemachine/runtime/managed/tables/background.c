@@ -21,22 +21,33 @@ enum { TIMERS_PER_STEP = 32 };
 
 /* --- dead letters --- */
 
+/* The stored message of an index's dead letter: a truncated answer, with the name of the index as that of its timer. */
+static struct pb_kept_message index_letter_message(const struct index *index)
+{
+    return (struct pb_kept_message){
+        .kind = slice_of("answer"), .timer = slice_of(index_name(index)), .code = LOCKSTEP_MALFORMED};
+}
+
+/* The name of the index in such a message. Empty for any other message, because a real answer has no timer. */
+static struct slice index_letter_name(const struct pb_kept_message *stored)
+{
+    return slice_is(stored->kind, "answer") ? stored->timer : slice_of("");
+}
+
 struct pb_dead_letter indexes_describe_dead_letter(struct background *b, struct slice text)
 {
     struct pb_dead_letter letter = managed_hooks.describe_dead_letter(b, text);
-    const struct pb_kept_message stored = letter.message;
-    if (!slice_is(stored.kind, "answer") || stored.timer.size == 0) return letter;
+    const struct slice name = index_letter_name(&letter.message);
+    if (name.size == 0) return letter;
 
     letter.message =
-        (struct pb_kept_message){.kind = slice_of("index"), .timer = stored.timer, .code = LOCKSTEP_FAULTED};
+        (struct pb_kept_message){.kind = slice_of("index"), .timer = name, .code = LOCKSTEP_FAULTED};
     return letter;
 }
 
 static void index_stop(struct managed *managed, const struct index *index, int code, const char *why)
 {
-    const struct pb_dead_letter letter = {
-        .message = {.kind = slice_of("answer"), .timer = slice_of(index_name(index)), .code = LOCKSTEP_MALFORMED},
-        .why = slice_of(why)};
+    const struct pb_dead_letter letter = {.message = index_letter_message(index), .why = slice_of(why)};
 
     /* As in delivery.c, the text begins with the name of a client, which is empty here. */
     managed->written[0] = 0;
