@@ -4,13 +4,13 @@
 
 #include <signal.h>
 
-#define SHUTDOWN_MS UINT64_C(1000000)
+#include "base/units.h"
 
 /* Long enough for a load balancer that checks every 2 s, as HAProxy and the Helm chart do. */
-#define SHUTDOWN_UNREADY_NS (2500 * SHUTDOWN_MS)
+#define SHUTDOWN_UNREADY_NS (2500 * NS_PER_MS)
 /* A round trip to a distant client. HTTP/1.1 has no way to ask whether a request is on its way. */
-#define SHUTDOWN_ANNOUNCED_NS (250 * SHUTDOWN_MS)
-#define SHUTDOWN_DRAINING_NS  (8000 * SHUTDOWN_MS)
+#define SHUTDOWN_ANNOUNCED_NS (250 * NS_PER_MS)
+#define SHUTDOWN_DRAINING_NS  (8 * NS_PER_SECOND)
 
 static void shutdown_enter(struct shutdown *shutdown, enum shutdown_stage stage, uint64_t end_ns)
 {

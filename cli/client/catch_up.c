@@ -10,13 +10,14 @@
 #include <stdio.h>
 
 #include "base/text.h"
+#include "base/units.h"
 #include "kit/replay/event_replay.h"
 #include "lockstep/errors.h"
 
 enum { CATCH_UP_POLL_MS = 200 };
 
 /* A base can arrive before the log that leads to it, so missing entries count as a gap only after this time. */
-#define CATCH_UP_STALL_NS LOCKSTEP_SECONDS(5)
+#define CATCH_UP_STALL_NS (5 * NS_PER_SECOND)
 
 /* Large. There is one watch in a process. */
 static struct catch_up {

@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "base/text.h"
+#include "base/units.h"
 #include "cli/common/admin.h"
 #include "cli/common/output.h"
 #include "cli/shards/group_client.h"
@@ -75,15 +76,15 @@ static int key_retention_apply_to_shards(const struct cli *given, const struct s
 
 static int key_retention_run(struct cli *cli)
 {
-    const uint64_t second_ns = LOCKSTEP_SECONDS(1);
     uint64_t retention_ns = 0;
-    if (cli->word_count > 0 && (!text_parse_duration(cli->words[0], &retention_ns) || retention_ns == 0 ||
-                                retention_ns % second_ns != 0 || retention_ns > KEY_RETENTION_S_MAX * second_ns))
+    if (cli->word_count > 0 &&
+        (!text_parse_duration(cli->words[0], &retention_ns) || retention_ns == 0 || retention_ns % NS_PER_SECOND != 0 ||
+         retention_ns > KEY_RETENTION_S_MAX * NS_PER_SECOND))
         return cli_fail(cli, EXIT_USAGE, cli->command->name,
                         "give whole seconds from 1m to 1h, such as 10m; for longer, keep the id in your state",
                         "'%.60s' is not a key retention", cli->words[0]);
 
-    const uint32_t retention_s = (uint32_t)(retention_ns / second_ns);
+    const uint32_t retention_s = (uint32_t)(retention_ns / NS_PER_SECOND);
     if (cli->shard != 0) return key_retention_apply(cli, 0, retention_s);
 
     struct lockstep_client *client = NULL;

@@ -8,10 +8,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/units.h"
 #include "lockstep/state.h"
 #include "statemachine/runner/loader/plugin.h"
 
-enum { FIELDS_MAX = 8, NS_PER_MS = 1000000, NUMBER_BYTES = 24 };
+enum { FIELDS_MAX = 8, NUMBER_BYTES = 24 };
 
 /* Each field that was received ends with a zero byte. Absent fields are empty. */
 struct fields {

@@ -10,6 +10,7 @@
  *
  * Thread: the owner's. Owns: the batches, operation->batch, and each endpoint's batches_from_ns. */
 #include "base/assert.h"
+#include "base/units.h"
 #include "clients/c/internal.h"
 
 constexpr uint32_t CLIENT_BATCH_CALLS_MAX = 256; /* the most that a node accepts */
@@ -42,7 +43,7 @@ struct client_batch {
 
 static void client_batch_pause(const struct client_batch *batch, uint32_t pause_ms)
 {
-    const uint64_t from_ns = client_now_ns() + pause_ms * CLIENT_MS_NS;
+    const uint64_t from_ns = client_now_ns() + pause_ms * NS_PER_MS;
     batch->at->batches_from_ns = MAX(batch->at->batches_from_ns, from_ns);
 }
 
@@ -196,7 +197,7 @@ uint32_t client_batch_count_waiting(const struct endpoint *endpoint, uint64_t no
 static uint8_t *client_batch_write_call(uint8_t *to, const struct operation *operation, uint64_t now_ns)
 {
     /* Round up, so that the node does not give up before the client. */
-    const uint64_t timeout_ms = (operation->deadline_ns - now_ns + CLIENT_MS_NS - 1) / CLIENT_MS_NS;
+    const uint64_t timeout_ms = (operation->deadline_ns - now_ns + NS_PER_MS - 1) / NS_PER_MS;
     const struct pb_batch_call call = {.method = slice_of(operation->path),
                                        .request = slice_of_bytes(operation->request, operation->request_bytes),
                                        .timeout_ms = (uint32_t)MIN(timeout_ms, UINT32_MAX),

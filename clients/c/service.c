@@ -12,6 +12,7 @@
 
 #include "base/clock.h"
 #include "base/text.h"
+#include "base/units.h"
 #include "clients/c/internal.h"
 #include "lockstep/service.h"
 
@@ -27,7 +28,7 @@ static bool service_generate_key(struct operation *operation)
     if (getrandom(random, sizeof random, 0) != sizeof random) return false;
 
     const uint64_t now_ns = clock_read_ns(CLOCK_REALTIME);
-    const int64_t date_ms = (int64_t)(now_ns / CLIENT_MS_NS) + operation->client->clock_offset_ms;
+    const int64_t date_ms = (int64_t)(now_ns / NS_PER_MS) + operation->client->clock_offset_ms;
     const int prefix_bytes = snprintf(operation->key, sizeof operation->key, "lockstep-%013" PRId64 "-", date_ms);
     const char *end = text_write_hex(operation->key + prefix_bytes, random, sizeof random);
 
@@ -43,7 +44,7 @@ static bool service_may_replace_key(const struct operation *operation, uint64_t 
     const uint64_t generated_ns = operation->service.key_generated_ns;
     const uint64_t now_ns = clock_read_ns(CLOCK_REALTIME);
     if (generated_ns == 0 || operation->may_be_applied || now_ns < generated_ns) return false;
-    return (now_ns - generated_ns) / CLIENT_MS_NS < window_ms / 2;
+    return (now_ns - generated_ns) / NS_PER_MS < window_ms / 2;
 }
 
 /* --- the end of an attempt --- */
@@ -120,7 +121,7 @@ static void service_attempt_ended(void *owner, struct endpoint *from, const stru
     /* A node sends its time if the date of a key is wrong. */
     const uint64_t time_ms = service_trailer_number(end, "lockstep-time");
     if (time_ms != 0)
-        from->client->clock_offset_ms = (int64_t)time_ms - (int64_t)(clock_read_ns(CLOCK_REALTIME) / CLIENT_MS_NS);
+        from->client->clock_offset_ms = (int64_t)time_ms - (int64_t)(clock_read_ns(CLOCK_REALTIME) / NS_PER_MS);
 
     const bool is_complete = operation->service.respond != NULL || (operation->answered && !operation->broken);
     const bool is_refused = slice_is(attempt_trailer(end, "lockstep-outcome"), "refused");

@@ -7,14 +7,15 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/units.h"
 #include "kit/sim/world.h"
 #include "server/node/layers.h"
 
 /* How long the cluster may be without a leader before the operator updates the files, and before a move is confirmed. */
-#define MOVES_RELOAD_AFTER_NS  (2 * SIM_S)
-#define MOVES_CONFIRM_AFTER_NS (6 * SIM_S)
+#define MOVES_RELOAD_AFTER_NS  (2 * NS_PER_SECOND)
+#define MOVES_CONFIRM_AFTER_NS (6 * NS_PER_SECOND)
 /* A node that has served for this long has had the time to store its addresses, also after a full disk. */
-#define MOVES_STORED_AFTER_NS (500 * SIM_MS)
+#define MOVES_STORED_AFTER_NS (500 * NS_PER_MS)
 
 enum { MOVES_PORTS = 4 };
 
@@ -45,20 +46,21 @@ static void moves_make_mistake(struct world *world, struct member *m, struct sim
     moves_update_files(world);
 
     if (m->host.node != NULL && ports.peer != m->ports.peer)
-        world_crash(world, m->i, false, world->now_ns + random_between(&world->random, SIM_S, MOVES_MISTAKE_NS / 2));
+        world_crash(world, m->i, false,
+                    world->now_ns + random_between(&world->random, NS_PER_SECOND, MOVES_MISTAKE_NS / 2));
 }
 
 static void moves_change_ports(struct world *world, struct member *m, struct sim_ports ports)
 {
     if (m->host.node != NULL)
-        world_crash(world, m->i, false, world->now_ns + random_between(&world->random, SIM_MS, 3 * SIM_S));
+        world_crash(world, m->i, false, world->now_ns + random_between(&world->random, NS_PER_MS, 3 * NS_PER_SECOND));
     m->ports = ports;
     world->counts[COUNT_MOVES]++;
 
     /* A node without a cluster reads the file only when it starts. */
     for (struct member *other = world->members; other < world->members + world->plan.nodes; other++)
         if (other->host.node != NULL && node_cluster_id(other->host.node) == 0)
-            world_crash(world, other->i, false, world->now_ns + SIM_MS);
+            world_crash(world, other->i, false, world->now_ns + NS_PER_MS);
 
     /* Without `member move`, the others find the member only through their files, so those must list it. */
     m->stays_unlogged = m->i < world->plan.listed && random_chance(&world->random, 1, 2);

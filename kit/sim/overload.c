@@ -13,16 +13,17 @@
 #include <sys/param.h>
 
 #include "base/assert.h"
+#include "base/units.h"
 #include "kit/sim/world.h"
 #include "server/node/apply/machine.h"
 #include "server/node/layers.h"
 #include "server/pacer/pacer.h"
 
-#define OVERLOAD_BURST_NS    (6 * SIM_S)
-#define OVERLOAD_RECOVERY_NS (2 * SIM_S)
-#define OVERLOAD_CALM_NS     (2 * SIM_S)   /* watched after the recovery */
-#define OVERLOAD_OBSERVE_NS  (50 * SIM_MS) /* the API server's tick */
-#define OVERLOAD_CHEAP_NS    (20 * SIM_US)
+#define OVERLOAD_BURST_NS    (6 * NS_PER_SECOND)
+#define OVERLOAD_RECOVERY_NS (2 * NS_PER_SECOND)
+#define OVERLOAD_CALM_NS     (2 * NS_PER_SECOND) /* watched after the recovery */
+#define OVERLOAD_OBSERVE_NS  (50 * NS_PER_MS)    /* the API server's tick */
+#define OVERLOAD_CHEAP_NS    (20 * NS_PER_US)
 
 enum { OVERLOAD_GREEDY, OVERLOAD_POLITE, OVERLOAD_CLIENTS };
 enum { OVERLOAD_FLOWS = 8, OVERLOAD_CALLS_MAX = 1 << 17, OVERLOAD_GOODPUT_PERCENT = 90 };
@@ -80,7 +81,7 @@ static uint64_t overload_path_ns(const struct sim_plan *plan)
 
 static uint64_t overload_timeout_ns(const struct sim_plan *plan)
 {
-    return SIM_S + 8 * overload_path_ns(plan);
+    return NS_PER_SECOND + 8 * overload_path_ns(plan);
 }
 
 static void overload_end_call(struct overload *overload, struct overload_call *call, bool is_answered)
@@ -173,7 +174,7 @@ static void overload_answered(struct world *world, uint64_t tag, const struct re
     checks_told(world, outcome->position, outcome->index, call->command_hash, outcome->code, outcome->body,
                 outcome->body_bytes);
     call->answer_ns = world->now_ns + world->plan.command_ns;
-    call->outcome = (struct pacer_outcome){outcome->position, outcome->has_cost, outcome->cost_ms * SIM_MS};
+    call->outcome = (struct pacer_outcome){outcome->position, outcome->has_cost, outcome->cost_ms * NS_PER_MS};
     STAILQ_INSERT_TAIL(&overload->answers, call, answer_link);
 }
 
@@ -303,7 +304,7 @@ static void overload_begin_call(struct overload *overload, unsigned client)
 static void overload_step(struct overload *overload, uint64_t step)
 {
     struct world *world = overload->world;
-    world_run_until(world, world->now_ns + SIM_MS);
+    world_run_until(world, world->now_ns + NS_PER_MS);
 
     bool has_lost_port = false;
     for (unsigned i = 0; i < world->plan.nodes; i++)
@@ -329,10 +330,10 @@ static void overload_offer(struct overload *overload, uint64_t percent, uint64_t
 {
     struct world *world = overload->world;
     const uint64_t command_ns = world->plan.command_ns;
-    const uint64_t intervals_ns[OVERLOAD_CLIENTS] = {command_ns * 100 / percent, MAX(20 * command_ns, 200 * SIM_MS)};
+    const uint64_t intervals_ns[OVERLOAD_CLIENTS] = {command_ns * 100 / percent, MAX(20 * command_ns, 200 * NS_PER_MS)};
 
     overload_reset_counts(overload);
-    for (uint64_t step = 0; step < period_ns / SIM_MS; step++) {
+    for (uint64_t step = 0; step < period_ns / NS_PER_MS; step++) {
         overload_step(overload, step);
         for (unsigned c = 0; c < OVERLOAD_CLIENTS; c++)
             for (; overload->due_ns[c] <= world->now_ns; overload->due_ns[c] += intervals_ns[c])
@@ -343,7 +344,7 @@ static void overload_offer(struct overload *overload, uint64_t percent, uint64_t
 /* Run without new calls until every call has ended, and for at least this long. */
 static void overload_rest(struct overload *overload, uint64_t period_ns)
 {
-    for (uint64_t step = 0; step < period_ns / SIM_MS || overload->oldest < overload->count; step++)
+    for (uint64_t step = 0; step < period_ns / NS_PER_MS || overload->oldest < overload->count; step++)
         overload_step(overload, step);
 }
 
@@ -364,10 +365,11 @@ static void overload_check_burst(struct overload *overload)
                        (unsigned long long)overload->answered, (unsigned long long)possible);
 
     /* A call may wait for a place in the window, and then for the backlog. Each node adds a few commands to that. */
-    const uint64_t bound_ns = 400 * SIM_MS + 4 * overload_path_ns(plan) + 4 * plan->command_ns * plan->nodes;
+    const uint64_t bound_ns = 400 * NS_PER_MS + 4 * overload_path_ns(plan) + 4 * plan->command_ns * plan->nodes;
     if (overload->polite_ns_max > bound_ns)
         world_violated(world, "L19: a call of the polite client has taken %llu ms, where %llu are allowed",
-                       (unsigned long long)(overload->polite_ns_max / SIM_MS), (unsigned long long)(bound_ns / SIM_MS));
+                       (unsigned long long)(overload->polite_ns_max / NS_PER_MS),
+                       (unsigned long long)(bound_ns / NS_PER_MS));
 }
 
 static void overload_check_recovery(struct overload *overload)
@@ -400,11 +402,11 @@ static void overload_check_light_load(struct overload *overload, const struct ov
         overload->ports[i].starts = UINT64_MAX;
         overload->pauses[i].length_ns = i < load->paused_nodes ? world->plan.overload.pause_ns : 0;
     }
-    overload_rest(overload, 2 * SIM_S);
+    overload_rest(overload, 2 * NS_PER_SECOND);
 
     overload_reset_counts(overload);
     for (uint64_t step = 0, calls = 0; calls < load->calls; step++) {
-        for (; calls < load->calls && calls / load->bunch * load->interval_ns <= step * SIM_MS; calls++)
+        for (; calls < load->calls && calls / load->bunch * load->interval_ns <= step * NS_PER_MS; calls++)
             overload_begin_call(overload, OVERLOAD_GREEDY);
         overload_step(overload, step);
     }
@@ -422,15 +424,17 @@ static void overload_check_light_loads(struct overload *overload)
 
     /* A write may wait for the flush before it. */
     const uint64_t path_ns = overload_path_ns(plan) + 2 * plan->overload.flush_ns;
-    const uint64_t patient_ns = 2 * SIM_S + 4 * (path_ns + plan->overload.pause_ns);
+    const uint64_t patient_ns = 2 * NS_PER_SECOND + 4 * (path_ns + plan->overload.pause_ns);
     const struct overload_light loads[] = {
-        {"a burst of cheap commands", OVERLOAD_CHEAP_NS, 0, 200 * SIM_MS + 6 * path_ns, 100, 1, 0},
-        {"a burst with 0.6 s of work", 8 * SIM_MS, 0, SIM_S + 6 * path_ns, 75, 1, 0},
-        {"a load of 40 % with short deadlines", 50 * SIM_MS, 500 * SIM_MS, 350 * SIM_MS + 6 * path_ns, 40, 4, 0},
-        {"commands that need much of their deadline", 300 * SIM_MS, 1500 * SIM_MS, 720 * SIM_MS + 6 * path_ns, 8, 2, 0},
-        {"cheap commands beside queries", OVERLOAD_CHEAP_NS, 7 * SIM_MS, patient_ns, 500, 1, 1},
-        {"cheap commands beside timers", OVERLOAD_CHEAP_NS, 7 * SIM_MS, patient_ns, 500, 1, plan->nodes},
-        {"a load of 40 % beside timers", 4 * SIM_MS, 10 * SIM_MS, patient_ns, 800, 1, plan->nodes},
+        {"a burst of cheap commands", OVERLOAD_CHEAP_NS, 0, 200 * NS_PER_MS + 6 * path_ns, 100, 1, 0},
+        {"a burst with 0.6 s of work", 8 * NS_PER_MS, 0, NS_PER_SECOND + 6 * path_ns, 75, 1, 0},
+        {"a load of 40 % with short deadlines", 50 * NS_PER_MS, 500 * NS_PER_MS, 350 * NS_PER_MS + 6 * path_ns, 40, 4,
+         0},
+        {"commands that need much of their deadline", 300 * NS_PER_MS, 1500 * NS_PER_MS, 720 * NS_PER_MS + 6 * path_ns,
+         8, 2, 0},
+        {"cheap commands beside queries", OVERLOAD_CHEAP_NS, 7 * NS_PER_MS, patient_ns, 500, 1, 1},
+        {"cheap commands beside timers", OVERLOAD_CHEAP_NS, 7 * NS_PER_MS, patient_ns, 500, 1, plan->nodes},
+        {"a load of 40 % beside timers", 4 * NS_PER_MS, 10 * NS_PER_MS, patient_ns, 800, 1, plan->nodes},
     };
 
     overload_rest(overload, 0);
@@ -444,7 +448,7 @@ static void overload_harm_leader(struct world *world)
     struct member *leader = world->members;
     while (leader + 1 < world->members + world->plan.nodes && world_leader(leader) != leader->i) leader++;
 
-    const uint64_t length_ns = random_between(&world->random, 100 * SIM_MS, 2 * SIM_S);
+    const uint64_t length_ns = random_between(&world->random, 100 * NS_PER_MS, 2 * NS_PER_SECOND);
     switch (random_below(&world->random, 3)) {
     case 0: world_crash(world, leader->i, false, world->now_ns + length_ns); break;
     case 1: world_pause(world, leader->i, length_ns); break;
@@ -466,16 +470,16 @@ void overload_run(struct world *world)
     world->overload = overload;
     world->overload_answered = overload_answered;
     plan->command_ns = plan->overload.command_ns;
-    plan->fault_length_ns_max = SIM_S; /* until a stopped node starts again */
+    plan->fault_length_ns_max = NS_PER_SECOND; /* until a stopped node starts again */
 
-    overload_offer(overload, 50, 2 * SIM_S);
+    overload_offer(overload, 50, 2 * NS_PER_SECOND);
     overload_check_burst(overload);
     overload_check_recovery(overload);
 
     /* The burst outlasts the election. */
-    overload_offer(overload, plan->overload.percent, SIM_S);
+    overload_offer(overload, plan->overload.percent, NS_PER_SECOND);
     overload_harm_leader(world);
-    overload_offer(overload, plan->overload.percent, 2 * SIM_S + 10 * plan->election_timeout_ns);
+    overload_offer(overload, plan->overload.percent, 2 * NS_PER_SECOND + 10 * plan->election_timeout_ns);
     overload_check_recovery(overload);
 
     /* This also ends every call, so the nodes have no answer left for the calls that are freed. */

@@ -12,6 +12,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "base/units.h"
 #include "kit/sim/world.h"
 #include "server/node/layers.h"
 #include "statemachine/runtime.h"
@@ -47,7 +48,7 @@ void stubs_open(struct world *world)
     memset(stubs, 0, sizeof *stubs);
     random_seed(&stubs->random, world->plan.seed ^ UINT64_C(0x73747562));
     stubs->due_ns = world->plan.has_stubs ? world->now_ns : SIM_NEVER;
-    stubs->retention_ns_min = KEY_RETENTION_S_DEFAULT * SIM_S;
+    stubs->retention_ns_min = KEY_RETENTION_S_DEFAULT * NS_PER_SECOND;
 }
 
 /* A date by a clock that is right, a little or a minute off, or just within what counts as a date. */
@@ -67,12 +68,12 @@ bool stubs_sent(struct lockstep_payload payload)
 static void stubs_change_retention(struct world *world, struct member *m)
 {
     struct stubs *stubs = &world->stubs;
-    const uint64_t seconds = (world->plan.sessions.expiry_ns / SIM_S + 1) << random_below(&stubs->random, 3);
+    const uint64_t seconds = (world->plan.sessions.expiry_ns / NS_PER_SECOND + 1) << random_below(&stubs->random, 3);
     const struct node_machine_request request = {.action = NODE_MACHINE_KEY_RETENTION,
                                                  .key_retention_s = (uint32_t)seconds};
     struct node_machine_result result;
 
-    stubs->retention_ns_min = MIN(stubs->retention_ns_min, seconds * SIM_S);
+    stubs->retention_ns_min = MIN(stubs->retention_ns_min, seconds * NS_PER_SECOND);
     node_machine_request(m->host.node, &request, &result);
     sim_host_wake(&m->host, NODE_LOOP);
 }
@@ -157,7 +158,7 @@ static uint64_t stub_begin_command(struct world *world, const struct node *node)
 
     /* Any entry of this command follows what this node knows to be committed, and so has a later time. */
     const struct configuration *committed = &node_configuration_committed_or_joined(&node->replication)->configuration;
-    const uint64_t logged_ms = checks_time_at_ns(world, checks_committed(world)) / SIM_MS;
+    const uint64_t logged_ms = checks_time_at_ns(world, checks_committed(world)) / NS_PER_MS;
     const bool has_date = command->date_ms != 0 && committed->key_retention_s != 0;
     command->is_surely_dated = has_date && command->date_ms <= logged_ms + KEY_DATE_AHEAD_MS;
     command->is_remembered = has_date && committed->format_level >= KEY_SHARED_FORMAT_LEVEL;
@@ -213,7 +214,7 @@ void stubs_work(struct world *world)
 {
     struct stubs *stubs = &world->stubs;
     struct member *m = &world->members[random_below(&stubs->random, world->plan.nodes)];
-    stubs->due_ns = world->now_ns + random_between(&stubs->random, SIM_MS, 100 * SIM_MS);
+    stubs->due_ns = world->now_ns + random_between(&stubs->random, NS_PER_MS, 100 * NS_PER_MS);
     if (world->clients_rest || !world->faults_on || !world_serves(m) || world_paused(m)) return;
 
     if (random_chance(&stubs->random, 1, 50)) {

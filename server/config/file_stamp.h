@@ -9,7 +9,9 @@
 #include <sys/types.h>
 #include <time.h>
 
-#define FILE_STAMP_POLL_NS UINT64_C(500000000)
+#include "base/units.h"
+
+constexpr uint64_t FILE_STAMP_POLL_NS = 500 * NS_PER_MS;
 
 /* All zero for a missing file, and for one that cannot be read twice, such as a pipe. */
 struct file_stamp {

@@ -9,18 +9,17 @@
 #include <sys/param.h>
 
 #include "base/assert.h"
+#include "base/units.h"
 
-#define PACER_MS UINT64_C(1000000)
+#define PACER_BACKLOG_NS (100 * NS_PER_MS)   /* the horizon of a cluster whose commits take no time */
+#define PACER_PEAK_NS    (2 * NS_PER_SECOND) /* how long an unused window, a past pause or an old cost counts */
+#define PACER_START_NS   (2 * NS_PER_MS)     /* the first window allows a command for each such part of a commit */
+#define PACER_SHARE_NS   NS_PER_SECOND       /* the nodes' shares are averaged over this time */
+#define PACER_RESERVE_NS NS_PER_SECOND       /* a call with this much time left is never rejected */
 
-#define PACER_BACKLOG_NS (100 * PACER_MS)  /* the horizon of a cluster whose commits take no time */
-#define PACER_PEAK_NS    (2000 * PACER_MS) /* how long an unused window, a past pause or an old cost counts */
-#define PACER_START_NS   (2 * PACER_MS)    /* the first window allows a command for each such part of a commit */
-#define PACER_SHARE_NS   (1000 * PACER_MS) /* the nodes' shares are averaged over this time */
-#define PACER_RESERVE_NS (1000 * PACER_MS) /* a call with this much time left is never rejected */
-
-#define PACER_COMMIT_NS_MAX (10000 * PACER_MS) /* a longer commit is an outage */
-#define PACER_PAUSE_NS_MAX  (1000 * PACER_MS)  /* a longer pause widens the budget no further */
-#define PACER_STRAIN_NS_MAX (1000 * PACER_MS)  /* half of this is an overload, whatever a call's deadline */
+#define PACER_COMMIT_NS_MAX (10 * NS_PER_SECOND) /* a longer commit is an outage */
+#define PACER_PAUSE_NS_MAX  NS_PER_SECOND        /* a longer pause widens the budget no further */
+#define PACER_STRAIN_NS_MAX NS_PER_SECOND        /* half of this is an overload, whatever a call's deadline */
 
 enum {
     PACER_SHARE_PERCENT_MIN = 25,
@@ -227,8 +226,8 @@ static bool pacer_load_is_light(const struct pacer *pacer, uint64_t left_ns)
  * a little more makes the shares of busy nodes converge. */
 static void pacer_update_share(struct pacer *pacer, uint64_t command_ns, uint64_t passed_ns)
 {
-    const uint64_t period_ms = PACER_SHARE_NS / PACER_MS;
-    const uint64_t kept_ms = period_ms - MIN(passed_ns / PACER_MS, period_ms);
+    const uint64_t period_ms = PACER_SHARE_NS / NS_PER_MS;
+    const uint64_t kept_ms = period_ms - MIN(passed_ns / NS_PER_MS, period_ms);
 
     pacer->total_ns = pacer->total_ns / period_ms * kept_ms + command_ns;
     pacer->own_ns = pacer->own_ns / period_ms * kept_ms + pacer->unobserved_ns;

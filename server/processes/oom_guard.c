@@ -22,6 +22,7 @@
 #include "base/clock.h"
 #include "base/park.h"
 #include "base/text.h"
+#include "base/units.h"
 #include "lockstep/errors.h"
 
 enum {
@@ -35,10 +36,11 @@ enum {
 
     /* The next check comes before a process that fills memory at this rate reaches the margin. */
     OOM_BYTES_PER_NS = 4,
-    OOM_CHECK_NS_MIN = 2000000,
-    OOM_CHECK_NS_MAX = 100000000,
-    OOM_RELEASE_NS = 100000000, /* a killed process has begun to release its memory after this time */
 };
+
+constexpr uint64_t OOM_CHECK_NS_MIN = 2 * NS_PER_MS;
+constexpr uint64_t OOM_CHECK_NS_MAX = 100 * NS_PER_MS;
+constexpr uint64_t OOM_RELEASE_NS = 100 * NS_PER_MS; /* by then, a killed process has begun to release its memory */
 
 /* Tells the calls of a state machine apart. */
 struct oom_call {
@@ -254,7 +256,7 @@ uint64_t oom_guard_step(struct oom_guard *guard, uint64_t now_ns)
     if (must_kill) oom_guard_kill(guard, limit_bytes, now_ns);
 
     const uint64_t safe_ns = (free_bytes - MIN(free_bytes, margin_bytes)) / OOM_BYTES_PER_NS;
-    return MIN(MAX(safe_ns, (uint64_t)OOM_CHECK_NS_MIN), (uint64_t)OOM_CHECK_NS_MAX);
+    return MIN(MAX(safe_ns, OOM_CHECK_NS_MIN), OOM_CHECK_NS_MAX);
 }
 
 /* --- the loop's side --- */

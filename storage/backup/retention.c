@@ -7,6 +7,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
+#include "base/units.h"
 #include "lockstep/errors.h"
 #include "storage/backup/points.h"
 
@@ -31,7 +32,7 @@ static void retention_on_name(void *context, const char *name)
 
     const char *digits = name + strlen(RETENTION_PREFIX);
     uint64_t keep_s;
-    if (digits[0] == '0' || !text_parse_u64(digits, &keep_s) || keep_s > UINT64_MAX / ARCHIVE_NS_PER_S) return;
+    if (digits[0] == '0' || !text_parse_u64(digits, &keep_s) || keep_s > UINT64_MAX / NS_PER_SECOND) return;
 
     records->shortest_s = records->shortest_s == 0 ? keep_s : MIN(records->shortest_s, keep_s);
     records->longest_s = MAX(records->longest_s, keep_s);
@@ -71,7 +72,7 @@ static int retention_count_old_bases(const struct disk *disk, const char *direct
  * a single base that is older than itself. The extra day allows for the time since the directory was last written. */
 static bool retention_fits_default(const struct disk *disk, const char *directory, uint64_t wall_ns)
 {
-    const uint64_t limit_ns = wall_ns - MIN(wall_ns, RETENTION_DEFAULT_NS + RETENTION_DAY_NS);
+    const uint64_t limit_ns = wall_ns - MIN(wall_ns, RETENTION_DEFAULT_NS + NS_PER_DAY);
     for (uint32_t shard = 1; shard <= POINT_SHARDS_MAX; shard++) {
         const struct archive_path folder = points_shard_folder(directory, shard);
         size_t count;
@@ -88,7 +89,7 @@ uint64_t retention_read(const struct disk *disk, const char *directory, uint64_t
     if (rc == LOCKSTEP_ENOTFOUND) return RETENTION_DEFAULT_NS;
     if (rc != 0) return RETENTION_UNKNOWN;
 
-    if (records.longest_s != 0) return MAX(records.longest_s * ARCHIVE_NS_PER_S, RETENTION_DEFAULT_NS);
+    if (records.longest_s != 0) return MAX(records.longest_s * NS_PER_SECOND, RETENTION_DEFAULT_NS);
     return retention_fits_default(disk, directory, wall_ns) ? RETENTION_DEFAULT_NS : RETENTION_UNKNOWN;
 }
 
@@ -121,7 +122,7 @@ static int retention_remove_others(const struct disk *disk, const char *director
 
 int retention_store(const struct disk *disk, const char *directory, uint64_t keep_ns, char *why, size_t why_capacity)
 {
-    const uint64_t keep_s = (keep_ns + ARCHIVE_NS_PER_S - 1) / ARCHIVE_NS_PER_S;
+    const uint64_t keep_s = (keep_ns + NS_PER_SECOND - 1) / NS_PER_SECOND;
 
     /* The new record comes first, so that a crash never leaves the directory without one. */
     int rc = retention_create(disk, directory, keep_s);

@@ -9,10 +9,10 @@
 #ifndef LOCKSTEP_STORAGE_BACKUP_RETENTION_H
 #define LOCKSTEP_STORAGE_BACKUP_RETENTION_H
 
+#include "base/units.h"
 #include "storage/backup/archive.h"
 
-#define RETENTION_DAY_NS     (86400 * ARCHIVE_NS_PER_S)
-#define RETENTION_DEFAULT_NS (7 * RETENTION_DAY_NS)
+#define RETENTION_DEFAULT_NS (7 * NS_PER_DAY)
 #define RETENTION_UNKNOWN    UINT64_MAX /* as a period, it lets nothing expire */
 
 /* Return the period for a start that names none: the recorded one, but at least the default. Without a record, it is

@@ -11,8 +11,10 @@
 #include <sys/param.h>
 #include <time.h>
 
-enum { SLEEP_NS = 1000000, PAUSE_NS_MIN = 4000000 };
-enum { EVICTION_SAMPLE_NS = 50000000 }; /* the kernel counts evicted pages in large batches */
+#include "base/units.h"
+
+enum { SLEEP_NS = NS_PER_MS, PAUSE_NS_MIN = 4 * NS_PER_MS };
+enum { EVICTION_SAMPLE_NS = 50 * NS_PER_MS }; /* the kernel counts evicted pages in large batches */
 
 /* Only the thread on this CPU writes the fields. */
 struct cpu_watch {
@@ -28,7 +30,7 @@ static uint64_t host_pauses_now_ns(void)
 {
     struct timespec now;
     clock_gettime(CLOCK_MONOTONIC, &now);
-    return (uint64_t)now.tv_sec * 1000000000 + (uint64_t)now.tv_nsec;
+    return (uint64_t)now.tv_sec * NS_PER_SECOND + (uint64_t)now.tv_nsec;
 }
 
 static void *cpu_watch_run(void *context)

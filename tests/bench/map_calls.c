@@ -11,6 +11,7 @@
 #include <sys/param.h>
 #include <time.h>
 
+#include "base/units.h"
 #include "statemachine/map/map_internal.h"
 #include "statemachine/runtime/managed/managed.h"
 #include "tests/support/direct.h"
@@ -18,7 +19,7 @@
 
 constexpr uint32_t STEPS_PER_COMMAND = 1000;
 constexpr uint32_t ROUNDS = 5;
-constexpr uint64_t TIMERS_DUE_NS = 1'000'000'000'000;
+constexpr uint64_t TIMERS_DUE_NS = 1000 * NS_PER_SECOND;
 constexpr uint64_t MEMTABLE_BYTES_PER_KEY = 32; /* of the state, which then has several SSTables */
 
 enum action : uint32_t { PUSH, POP, PUT_ROW, SCAN, SET_TIMER };
@@ -135,7 +136,7 @@ static double thread_cpu_ns(void)
 {
     struct timespec now;
     (void)clock_gettime(CLOCK_THREAD_CPUTIME_ID, &now);
-    return (double)now.tv_sec * 1e9 + (double)now.tv_nsec;
+    return (double)now.tv_sec * (double)NS_PER_SECOND + (double)now.tv_nsec;
 }
 
 /* Returns the CPU time of a step, in ns. */

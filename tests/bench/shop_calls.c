@@ -5,6 +5,7 @@
 #include <time.h>
 
 #include "base/assert.h"
+#include "base/units.h"
 #include "lockstep/wire.h"
 #include "tests/support/direct.h"
 #include "tests/support/load.h"
@@ -45,7 +46,7 @@ static double shop_cpu_ns(void)
 {
     struct timespec now;
     (void)clock_gettime(CLOCK_THREAD_CPUTIME_ID, &now);
-    return (double)now.tv_sec * 1e9 + (double)now.tv_nsec;
+    return (double)now.tv_sec * (double)NS_PER_SECOND + (double)now.tv_nsec;
 }
 
 static double shop_time_calls(enum shop_method method, unsigned count)

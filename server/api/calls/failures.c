@@ -13,13 +13,14 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "base/units.h"
 #include "proto/api/methods.h"
 #include "server/api/calls/calls.h"
 #include "server/node/health/overview.h"
 
-#define FAILURES_LASTING_NS (3000 * (uint64_t)API_MS) /* a shorter episode is no problem */
-#define FAILURES_QUIET_NS   (5000 * (uint64_t)API_MS) /* an episode ends after this long without a failure */
-#define FAILURES_BACKLOG_NS (1000 * (uint64_t)API_MS) /* for this long after its end, an obstacle still costs calls */
+#define FAILURES_LASTING_NS (3 * NS_PER_SECOND) /* a shorter episode is no problem */
+#define FAILURES_QUIET_NS   (5 * NS_PER_SECOND) /* an episode ends after this long without a failure */
+#define FAILURES_BACKLOG_NS NS_PER_SECOND       /* for this long after its end, an obstacle still costs calls */
 #define FAILURES_SHARE_MIN  0.05
 #define FAILURES_FADING     0.8 /* per second */
 

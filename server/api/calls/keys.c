@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "base/units.h"
 #include "server/api/calls/calls.h"
 
 const char *key_error_text(const struct api *api, int error, char scratch[API_ERROR_TEXT_BYTES_MAX])
@@ -42,5 +43,5 @@ void call_fail_for_key(struct call *call, const struct reply *reply)
 
     uint64_t window_ns = 0;
     if (reply->body_bytes == sizeof window_ns) memcpy(&window_ns, reply->body, sizeof window_ns);
-    call_fail_for_key_date(call, window_ns / API_MS);
+    call_fail_for_key_date(call, window_ns / NS_PER_MS);
 }

@@ -19,11 +19,12 @@
 #include <stdio.h>
 #include <sys/param.h>
 
+#include "base/units.h"
 #include "server/api/calls/calls.h"
 #include "statemachine/runner/channel/channel.h"
 #include "statemachine/runner/sessions/key_id.h"
 
-#define SUSPECT_NS (60000 * (uint64_t)API_MS)
+#define SUSPECT_NS NS_PER_MINUTE
 
 enum { SURVIVALS_AFTER_FIRST_SKIP = 100, SURVIVALS_GROWTH = 10, SURVIVALS_MAX = 1000000 };
 

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "base/units.h"
 #include "server/api/calls/calls.h"
 #include "statemachine/runner/channel/profile.h"
 
@@ -61,7 +62,7 @@ void call_trace_answer(struct call *call, const struct reply *reply)
 /* An overloaded node has many slow calls. They get only half of the lines, so that faults still appear. */
 static bool call_trace_may_log(struct api *api, bool has_faulted)
 {
-    const uint64_t second = api_now_ns(api) / (1000 * API_MS);
+    const uint64_t second = api_now_ns(api) / NS_PER_SECOND;
     if (second != api->traces.second) api->traces.lines = 0;
     api->traces.second = second;
 
@@ -87,6 +88,6 @@ void call_trace_end(struct call *call, enum grpc_status status)
     char line[2 * LOCKSTEP_METHOD_PATH_BYTES_MAX + 128];
     snprintf(line, sizeof line, "%s call: method=%.*s position=%" PRIu64 " took=%" PRIu64 "ms traceparent=%s",
              has_faulted ? "faulted" : "slow", LOCKSTEP_METHOD_PATH_BYTES_MAX, call->path, trace.position,
-             took_ns / API_MS, trace.parent);
+             took_ns / NS_PER_MS, trace.parent);
     api->options.log(api->options.log_context, has_faulted ? NODE_LOG_WARN : NODE_LOG_INFO, "api", line);
 }

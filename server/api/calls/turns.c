@@ -8,12 +8,13 @@
 #include <stdint.h>
 #include <sys/param.h>
 
+#include "base/units.h"
 #include "proto/api/methods.h"
 #include "server/api/calls/calls.h"
 
 /* A client that batches with `lockstep-wait: no` may have given each command its own deadline, and needs time
  * to retry the rejected ones. */
-#define TURN_BATCH_WAIT_NS_MAX (250 * (uint64_t)API_MS)
+#define TURN_BATCH_WAIT_NS_MAX (250 * NS_PER_MS)
 
 static bool turns_read_local_cost(const void *node, uint64_t position, uint64_t *ret_ns)
 {
@@ -141,7 +142,7 @@ void turn_finish(struct api *api, struct pacer_group *flow, size_t bytes, const 
     const bool is_lost =
         outcome->error != 0 && (outcome->error == LOCKSTEP_EUNKNOWN || error_is_not_appended(outcome->error));
     const struct pacer_outcome answered = {
-        .position = outcome->position, .has_cost = outcome->has_cost, .cost_ns = outcome->cost_ms * (uint64_t)API_MS};
+        .position = outcome->position, .has_cost = outcome->has_cost, .cost_ns = outcome->cost_ms * NS_PER_MS};
 
     pacer_finish(&api->pacer, flow, bytes, is_lost ? (struct pacer_outcome){0} : answered, api_now_ns(api));
 }

@@ -10,6 +10,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
+#include "base/units.h"
 #include "server/api/grpc/handlers.h"
 
 enum {
@@ -139,7 +140,7 @@ static struct grpc_request call_batch_headers_of(const struct call *carrier, con
     struct grpc_request headers = carrier->call_batch->headers;
     headers.path = item->method;
     headers.idempotency_key = item->idempotency_key.size > 0 ? item->idempotency_key : (struct slice){0};
-    headers.timeout_ns = (uint64_t)item->timeout_ms * API_MS;
+    headers.timeout_ns = (uint64_t)item->timeout_ms * NS_PER_MS;
 
     if (carrier->deadline_ns != UINT64_MAX) {
         const uint64_t left_ns = call_left_ns(carrier, 0);

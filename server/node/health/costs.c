@@ -4,18 +4,19 @@
 #include <inttypes.h>
 
 #include "base/text.h"
+#include "base/units.h"
 #include "proto/api/methods.h"
 #include "server/node/health/health.h"
 #include "server/node/health/profile.h"
 
 /* Longer than a day, so that a nightly timer keeps its warning. */
-static constexpr uint64_t NEAR_BUDGET_KEPT_NS = 25 * 3600 * 1000 * NODE_MS;
+static constexpr uint64_t NEAR_BUDGET_KEPT_NS = 25 * NS_PER_HOUR;
 
 /* A call beyond its budget has told its client, or left a dead letter. It may be just one oversized request. */
-static constexpr uint64_t OVER_BUDGET_KEPT_NS = 600 * 1000 * NODE_MS;
+static constexpr uint64_t OVER_BUDGET_KEPT_NS = 10 * NS_PER_MINUTE;
 
 /* A scan can use up the default budget this quickly, but only in a state of some size. */
-static constexpr uint64_t QUICKEST_FULL_BUDGET_NS = 4 * NODE_MS;
+static constexpr uint64_t QUICKEST_FULL_BUDGET_NS = 4 * NS_PER_MS;
 
 static double costly_call_share(const struct health *health, const struct costly_call *call)
 {
@@ -62,7 +63,7 @@ bool node_budget_is_near(const struct health *health, struct problem_text *ret)
 /* From which time on a command may not fit the limits. The active version counts no accesses, so this is a guess. */
 static uint64_t long_command_ns(const struct health *health, struct call_limits limits)
 {
-    if (!limits.has_budget) return limits.cpu_ms * NODE_MS / 2;
+    if (!limits.has_budget) return limits.cpu_ms * NS_PER_MS / 2;
 
     const uint64_t default_budgets = limits.cpu_ms / LOCKSTEP_CPU_LIMIT_MS_DEFAULT;
     const struct application_totals *state = node_application_totals(health);
@@ -76,7 +77,7 @@ void node_list_long_calls(struct health *health, struct call_limits limits, char
 {
     const struct call_profile *profile = node_profile_collect(health);
     const uint64_t command_ns = long_command_ns(health, limits);
-    const uint64_t query_ns = limits.cpu_ms * NODE_MS / 2;
+    const uint64_t query_ns = limits.cpu_ms * NS_PER_MS / 2;
 
     for (size_t i = 0; i < profile->method_count; i++) {
         const struct profiled_method *method = &profile->methods[i];
@@ -84,6 +85,6 @@ void node_list_long_calls(struct health *health, struct call_limits limits, char
         if (is_built_in || method->longest_ns <= (method->key.kind == PROFILE_QUERY ? query_ns : command_ns)) continue;
 
         text_append(text, capacity, "%s%s (%" PRIu64 " ms)", text[0] != 0 ? ", " : "", method->key.name,
-                    method->longest_ns / NODE_MS);
+                    method->longest_ns / NS_PER_MS);
     }
 }

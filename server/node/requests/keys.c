@@ -5,11 +5,12 @@
 #include <sys/param.h>
 
 #include "base/text.h"
+#include "base/units.h"
 #include "server/node/apply/children.h"
 #include "server/node/apply/machine.h"
 #include "server/node/requests/requests.h"
 
-#define KEYS_ALERT_NS (60000 * NODE_MS) /* how long an alert lasts after its last cause */
+#define KEYS_ALERT_NS NS_PER_MINUTE /* how long an alert lasts after its last cause */
 
 /* A client whose date is further off is told the time. A retry is late without any fault of its clock. */
 enum { KEYS_TOLERATED_AHEAD_MS = 1000, KEYS_TOLERATED_BEHIND_MS = 10000 };
@@ -17,7 +18,7 @@ enum { KEYS_TOLERATED_AHEAD_MS = 1000, KEYS_TOLERATED_BEHIND_MS = 10000 };
 uint64_t node_keys_retention_ns(const struct requests *requests)
 {
     const struct configuration *c = &node_configuration_committed_or_joined(&requests->replication)->configuration;
-    return MAX(LOCKSTEP_SECONDS(c->key_retention_s), LOCKSTEP_MILLISECONDS(c->session_expiry_ms));
+    return MAX(c->key_retention_s * NS_PER_SECOND, c->session_expiry_ms * NS_PER_MS);
 }
 
 static bool keys_date_is_right(uint64_t date_ms, uint64_t time_ms)
@@ -30,14 +31,14 @@ uint64_t node_keys_time_ms(const struct requests *requests, uint64_t date_ms, bo
     if (!node_is_operational(requests)) return 0;
 
     /* After a command, the last entry is recent enough, and no clock has to be read. */
-    const uint64_t logged_ms = ring_last(requests->ring).time_ns / NODE_MS;
+    const uint64_t logged_ms = ring_last(requests->ring).time_ns / NS_PER_MS;
     if (!always && keys_date_is_right(date_ms, logged_ms)) return 0;
 
     /* This node's clock alone may be wrong, and is never passed on. */
     const struct majority_time time = node_majority_time(&requests->replication);
     if (!always && !time.is_known) return 0;
 
-    const uint64_t time_ms = MAX(logged_ms, time.reached_ns / NODE_MS);
+    const uint64_t time_ms = MAX(logged_ms, time.reached_ns / NS_PER_MS);
     return always || !keys_date_is_right(date_ms, time_ms) ? time_ms : 0;
 }
 

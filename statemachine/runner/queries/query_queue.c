@@ -6,7 +6,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { SWEEP_QUERIES = 100, SWEEP_PAUSE_NS = 200000 }; /* the pause after visiting so many queries */
+#include "base/units.h"
+
+enum { SWEEP_QUERIES = 100 };
+constexpr uint64_t SWEEP_PAUSE_NS = 200 * NS_PER_US; /* after visiting SWEEP_QUERIES queries */
 
 static int query_caller_compare(const void *a, const void *b)
 {

@@ -7,11 +7,12 @@
 
 #include <sys/queue.h>
 
+#include "base/units.h"
 #include "statemachine/runner/channel/channel.h"
 
 enum {
     QUERY_QUEUE_BYTES_MAX = 16 << 20, /* several times a client's quota, so that one client cannot fill a queue */
-    QUERY_TURN_NS = 2000000,
+    QUERY_TURN_NS = 2 * NS_PER_MS,
 };
 
 struct queued_query {

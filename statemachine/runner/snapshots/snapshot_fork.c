@@ -24,13 +24,13 @@
 
 #include "base/copy.h"
 #include "base/text.h"
+#include "base/units.h"
 #include "statemachine/runner/internal.h"
 #include "statemachine/runner/snapshots/shared_mappings.h"
 
 enum {
     FORK_CHUNK_BYTES = 64 << 10, /* the capacity of a pipe */
     FORK_GRACE_MS = 1000,        /* added to the time after which a silent fork should have ended itself */
-    FORK_NS_PER_MS = 1000000,
 };
 
 static const struct runner_setup fork_channel_setup = {.queries_bytes = RUNNER_REPLIES_BYTES_MIN,
@@ -220,7 +220,7 @@ static void snapshot_fork_resume(struct snapshot_fork *fork)
 static ssize_t snapshot_fork_read(struct runner *runner, uint8_t to[FORK_CHUNK_BYTES])
 {
     const uint64_t timeout_ns = runner->setup.reader_timeout_ns;
-    const uint64_t timeout_ms = MIN(2 * (timeout_ns / FORK_NS_PER_MS) + FORK_GRACE_MS, (uint64_t)INT_MAX);
+    const uint64_t timeout_ms = MIN(2 * (timeout_ns / NS_PER_MS) + FORK_GRACE_MS, (uint64_t)INT_MAX);
     struct pollfd input = {.fd = runner->fork.pipe, .events = POLLIN};
     int ready = 0;
 

@@ -7,6 +7,7 @@
  * Thread: the state machine thread. */
 #include <sys/param.h>
 
+#include "base/units.h"
 #include "statemachine/runtime/managed/managed_internal.h"
 
 /* The lowest number with 16 digits. No position reaches it, so ids do not meet rows that are named by a position. */
@@ -23,7 +24,7 @@ uint64_t managed_new_id(struct lockstep_state *state)
     uint64_t last = 0;
     (void)system_row_read(&managed->background, MANAGED_ROW_LAST_ID, slice_of(""), &last, sizeof last);
 
-    const uint64_t time_us = MIN(state->command->time_ns / 1000, ID_TIME_MAX);
+    const uint64_t time_us = MIN(state->command->time_ns / NS_PER_US, ID_TIME_MAX);
     const uint64_t id = MAX(last + 1, MAX(time_us, ID_MIN));
     system_row_write(&managed->background, MANAGED_ROW_LAST_ID, slice_of(""), &id, sizeof id);
     return id;

@@ -9,11 +9,11 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/units.h"
 #include "server/processes/oom_guard.h"
 #include "tests/support/unit.h"
 
 enum { MIB = 1 << 20, LIMIT_MIB = 256, RUNAWAY_MIB = 40, NEARLY_FULL_MIB = 230 };
-#define SECOND UINT64_C(1000000000)
 
 static char cgroup[32];
 static struct diagnostics *diagnostics;
@@ -111,7 +111,7 @@ static void begin(void)
     ck_assert_int_eq(diagnostics_open("n1", STDOUT_FILENO, 0, &diagnostics), 0);
     ck_assert_int_eq(oom_guard_open(cgroup, diagnostics, &guard), 0);
     active = puppet_start(&board);
-    check_after(SECOND, 100);
+    check_after(NS_PER_SECOND, 100);
 }
 
 static void end(void)
@@ -127,7 +127,7 @@ static void run_away_in(enum machine_call call)
     board.call = call;
     board.call_position++;
     ck_assert_int_eq(puppet_order(&active, 'a'), 0);
-    check_after(SECOND, 200);
+    check_after(NS_PER_SECOND, 200);
 }
 
 static const enum machine_call runaway_calls[] = {CALL_APPLY, CALL_QUERY, CALL_SNAPSHOT};
@@ -136,10 +136,10 @@ TEST_LOOP(runaway_call_is_killed_only_near_the_limit, 0, sizeof runaway_calls / 
 {
     begin();
     run_away_in(runaway_calls[_i]);
-    check_after(SECOND, 200);
+    check_after(NS_PER_SECOND, 200);
     ck_assert(puppet_lives(&active));
 
-    check_after(SECOND, NEARLY_FULL_MIB);
+    check_after(NS_PER_SECOND, NEARLY_FULL_MIB);
     ck_assert(!puppet_lives(&active));
     end();
 }
@@ -148,13 +148,13 @@ TEST(large_state_is_spared)
 {
     begin();
     run_away_in(CALL_RESTORE);
-    check_after(SECOND, LIMIT_MIB);
+    check_after(NS_PER_SECOND, LIMIT_MIB);
 
     /* An earlier command has taken the memory. */
     run_away_in(CALL_APPLY);
     board.call_position++;
-    check_after(SECOND, LIMIT_MIB);
-    check_after(SECOND, LIMIT_MIB);
+    check_after(NS_PER_SECOND, LIMIT_MIB);
+    check_after(NS_PER_SECOND, LIMIT_MIB);
 
     ck_assert(puppet_lives(&active));
     end();
@@ -166,7 +166,7 @@ TEST(dry_run_goes_first_and_gets_time_to_release_its_memory)
     const struct puppet dry_run = puppet_start(NULL);
     run_away_in(CALL_APPLY);
 
-    check_after(SECOND, NEARLY_FULL_MIB);
+    check_after(NS_PER_SECOND, NEARLY_FULL_MIB);
     ck_assert_int_eq(waitpid(dry_run.pid, NULL, 0), dry_run.pid);
     check_after(1, NEARLY_FULL_MIB + 1);
     ck_assert(puppet_lives(&active));
@@ -182,7 +182,7 @@ TEST(fork_goes_before_its_parent)
     run_away_in(CALL_APPLY);
     ck_assert_int_eq(puppet_order(&active, 'f'), 0);
 
-    check_after(SECOND, NEARLY_FULL_MIB);
+    check_after(NS_PER_SECOND, NEARLY_FULL_MIB);
     ck_assert_int_eq(puppet_order(&active, 'w'), SIGKILL);
     end();
 }

@@ -5,11 +5,9 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "base/units.h"
 #include "server/pacer/pacer.h"
 #include "tests/support/unit.h"
-
-#define US UINT64_C(1000)
-#define MS (1000 * US)
 
 enum { NODES = 2, LOADS = 3, LOG_MAX = 1 << 16 };
 
@@ -59,7 +57,7 @@ static bool read_model_cost(const void *context, uint64_t position, uint64_t *re
 static void open_model(uint64_t commit_ns)
 {
     memset(&model, 0, sizeof model);
-    model.now_ns = 10000 * MS;
+    model.now_ns = 10000 * NS_PER_MS;
     model.commit_ns = commit_ns;
     model.lag = 1;
 
@@ -138,10 +136,10 @@ static void run_for(unsigned ms)
             for (struct pacer_waiter *waiter; (waiter = pacer_next(&model.pacers[i])) != NULL;)
                 send_commands((struct load *)waiter);
 
-        model.now_ns += MS;
+        model.now_ns += NS_PER_MS;
         answer_commands();
         fire_timer();
-        for (unsigned i = 0; i < NODES && model.now_ns % (50 * MS) == 0; i++)
+        for (unsigned i = 0; i < NODES && model.now_ns % (50 * NS_PER_MS) == 0; i++)
             pacer_observe(&model.pacers[i], model.time, model.now_ns);
     }
 }
@@ -165,7 +163,8 @@ static bool is_in_time(const struct load *load, uint64_t left_ns)
 
 TEST_LOOP(loader_keeps_the_machine_busy_with_a_short_backlog, 0, 9 * WAYS)
 {
-    static const uint64_t costs_ns[] = {50 * US, 10 * MS, 100 * MS}, commits_ns[] = {0, 20 * MS, 300 * MS};
+    static const uint64_t costs_ns[] = {50 * NS_PER_US, 10 * NS_PER_MS, 100 * NS_PER_MS},
+                          commits_ns[] = {0, 20 * NS_PER_MS, 300 * NS_PER_MS};
     const uint64_t cost_ns = costs_ns[_i % 3], commit_ns = commits_ns[_i / 3 % 3];
     open_model(commit_ns);
     model.costs = (enum costs)(_i / 9);
@@ -173,30 +172,30 @@ TEST_LOOP(loader_keeps_the_machine_busy_with_a_short_backlog, 0, 9 * WAYS)
 
     run_for(7000);
     run_for(5000);
-    ck_assert_uint_ge(loader->answered * cost_ns, 4900 * MS);
-    ck_assert_uint_le(model.backlog_ns_max, 110 * MS + 2 * commit_ns + 2 * cost_ns);
+    ck_assert_uint_ge(loader->answered * cost_ns, 4900 * NS_PER_MS);
+    ck_assert_uint_le(model.backlog_ns_max, 110 * NS_PER_MS + 2 * commit_ns + 2 * cost_ns);
 }
 
 TEST_LOOP(machine_that_is_far_behind_still_gives_an_estimate_that_rejects_nothing, 0, 2)
 {
-    const uint64_t cost_ns = _i == 0 ? 100 * US : 10 * MS;
-    open_model(20 * MS);
+    const uint64_t cost_ns = _i == 0 ? 100 * NS_PER_US : 10 * NS_PER_MS;
+    open_model(20 * NS_PER_MS);
     model.costs = FROM_A_LATE_MACHINE;
     model.lag = UINT32_MAX;
     const struct load *loader = open_load(0, 0, cost_ns, UINT64_MAX);
 
     run_for(1000);
     run_for(2000);
-    ck_assert_uint_ge(loader->answered * cost_ns, 1900 * MS);
-    ck_assert_uint_le(model.backlog_ns_max, 200 * MS);
-    ck_assert(is_in_time(loader, MS));
+    ck_assert_uint_ge(loader->answered * cost_ns, 1900 * NS_PER_MS);
+    ck_assert_uint_le(model.backlog_ns_max, 200 * NS_PER_MS);
+    ck_assert(is_in_time(loader, NS_PER_MS));
 }
 
 TEST(first_burst_of_a_hundred_commands_takes_two_round_trips_on_a_long_link)
 {
-    open_model(100 * MS);
+    open_model(100 * NS_PER_MS);
     struct load *load = open_load(0, 0, 0, 100);
-    load->left_ns = 300 * MS;
+    load->left_ns = 300 * NS_PER_MS;
     run_for(2 * 100);
     ck_assert_uint_eq(load->answered, 100);
 
@@ -207,7 +206,7 @@ TEST(first_burst_of_a_hundred_commands_takes_two_round_trips_on_a_long_link)
 
 TEST(new_flow_is_expected_to_be_like_its_method)
 {
-    open_model(100 * MS);
+    open_model(100 * NS_PER_MS);
     open_load(0, 0, 0, 1);
     run_for(100);
 
@@ -218,13 +217,13 @@ TEST(new_flow_is_expected_to_be_like_its_method)
 
 TEST(flow_with_several_methods_keeps_their_costs_apart)
 {
-    struct pacer_cost expensive = {.average_ns = 50 * MS, .samples = 8};
-    open_model(100 * MS);
+    struct pacer_cost expensive = {.average_ns = 50 * NS_PER_MS, .samples = 8};
+    open_model(100 * NS_PER_MS);
     struct load *load = open_load(0, 0, 0, 1);
     run_for(100);
 
     pacer_flow_set_method(&load->flow, &expensive);
-    load->cost_ns = 50 * MS;
+    load->cost_ns = 50 * NS_PER_MS;
     load->unsent = 50;
     send_commands(load);
     ck_assert_uint_eq(load->flow.pending, 6);
@@ -236,9 +235,9 @@ TEST(flow_with_several_methods_keeps_their_costs_apart)
 
 TEST_LOOP(commands_that_collect_during_a_timer_all_follow_it, 0, 4)
 {
-    static const uint64_t timers_ms[] = {200, 700}, costs_ns[] = {10 * US, 4 * MS};
-    open_model(MS);
-    model.timer_ns = timers_ms[_i % 2] * MS;
+    static const uint64_t timers_ms[] = {200, 700}, costs_ns[] = {10 * NS_PER_US, 4 * NS_PER_MS};
+    open_model(NS_PER_MS);
+    model.timer_ns = timers_ms[_i % 2] * NS_PER_MS;
     struct load *load = open_load(0, 0, costs_ns[_i / 2], 0);
 
     offer_for(load, 100, 30000);
@@ -247,22 +246,22 @@ TEST_LOOP(commands_that_collect_during_a_timer_all_follow_it, 0, 4)
 
 TEST(backlog_is_short_again_after_the_timers)
 {
-    open_model(MS);
-    model.timer_ns = 700 * MS;
-    open_load(0, 0, 10 * MS, UINT64_MAX);
+    open_model(NS_PER_MS);
+    model.timer_ns = 700 * NS_PER_MS;
+    open_load(0, 0, 10 * NS_PER_MS, UINT64_MAX);
     run_for(5000);
 
     model.timer_ns = 0;
     run_for(4000);
     run_for(1000);
-    ck_assert_uint_le(model.backlog_ns_max, 130 * MS);
+    ck_assert_uint_le(model.backlog_ns_max, 130 * NS_PER_MS);
 }
 
 TEST_LOOP(cheap_commands_leave_no_large_window_to_expensive_ones, 0, 3)
 {
     enum { AFTER_A_TRICKLE, AFTER_A_REST, IN_ANOTHER_FLOW };
-    open_model(MS);
-    struct load *load = open_load(0, 0, 10 * US, UINT64_MAX);
+    open_model(NS_PER_MS);
+    struct load *load = open_load(0, 0, 10 * NS_PER_US, UINT64_MAX);
     load->in_flight_max = _i == AFTER_A_TRICKLE ? 1 : 1000;
     run_for(1000);
 
@@ -272,31 +271,32 @@ TEST_LOOP(cheap_commands_leave_no_large_window_to_expensive_ones, 0, 3)
     }
     if (_i == IN_ANOTHER_FLOW) load = open_load(1, 0, 0, 0);
 
-    load->cost_ns = 10 * MS;
+    load->cost_ns = 10 * NS_PER_MS;
     load->unsent = load->in_flight_max = 1000;
     run_for(3000);
-    ck_assert_uint_le(model.backlog_ns_max, 300 * MS);
+    ck_assert_uint_le(model.backlog_ns_max, 300 * NS_PER_MS);
 }
 
 TEST_LOOP(clients_share_time_rather_than_commands, 0, WAYS)
 {
-    open_model(MS);
+    open_model(NS_PER_MS);
     model.costs = (enum costs)_i;
-    const struct load *cheap = open_load(0, 0, 200 * US, UINT64_MAX), *expensive = open_load(1, 0, 10 * MS, UINT64_MAX);
+    const struct load *cheap = open_load(0, 0, 200 * NS_PER_US, UINT64_MAX),
+                      *expensive = open_load(1, 0, 10 * NS_PER_MS, UINT64_MAX);
 
     run_for(5000);
     run_for(10000);
-    ck_assert_uint_ge(cheap->answered * cheap->cost_ns, 3500 * MS);
-    ck_assert_uint_ge(expensive->answered * expensive->cost_ns, 3500 * MS);
-    ck_assert_uint_le(model.backlog_ns_max, 400 * MS);
+    ck_assert_uint_ge(cheap->answered * cheap->cost_ns, 3500 * NS_PER_MS);
+    ck_assert_uint_ge(expensive->answered * expensive->cost_ns, 3500 * NS_PER_MS);
+    ck_assert_uint_le(model.backlog_ns_max, 400 * NS_PER_MS);
 }
 
 TEST_LOOP(late_client_gets_its_share_at_the_same_or_another_node, 0, NODES)
 {
-    open_model(MS);
-    open_load(0, 0, 10 * MS, UINT64_MAX);
+    open_model(NS_PER_MS);
+    open_load(0, 0, 10 * NS_PER_MS, UINT64_MAX);
     run_for(3000);
-    const struct load *late = open_load(1, (unsigned)_i, 10 * MS, UINT64_MAX);
+    const struct load *late = open_load(1, (unsigned)_i, 10 * NS_PER_MS, UINT64_MAX);
 
     run_for(3000);
     run_for(5000);
@@ -306,24 +306,24 @@ TEST_LOOP(late_client_gets_its_share_at_the_same_or_another_node, 0, NODES)
 
 TEST(command_is_too_late_only_behind_a_backlog)
 {
-    open_model(MS);
-    struct load *loader = open_load(0, 0, 10 * MS, UINT64_MAX);
+    open_model(NS_PER_MS);
+    struct load *loader = open_load(0, 0, 10 * NS_PER_MS, UINT64_MAX);
     run_for(2000);
-    ck_assert(is_in_time(loader, 300 * MS));
-    ck_assert(!is_in_time(loader, 150 * MS));
+    ck_assert(is_in_time(loader, 300 * NS_PER_MS));
+    ck_assert(!is_in_time(loader, 150 * NS_PER_MS));
 
     loader->unsent = 0;
     run_for(500);
-    ck_assert(is_in_time(loader, MS));
+    ck_assert(is_in_time(loader, NS_PER_MS));
 }
 
 TEST_LOOP(burst_with_short_deadlines_after_a_light_load_is_served, 0, 2)
 {
     enum { DURING_THE_LOAD, AFTER_A_REST };
-    open_model(5 * MS);
-    struct load *load = open_load(0, 0, 10 * US, 100);
+    open_model(5 * NS_PER_MS);
+    struct load *load = open_load(0, 0, 10 * NS_PER_US, 100);
     load->in_flight_max = 1;
-    load->left_ns = 50 * MS;
+    load->left_ns = 50 * NS_PER_MS;
     run_for(_i == DURING_THE_LOAD ? 500 : 5000);
 
     load->unsent = load->in_flight_max = 60;
@@ -334,11 +334,11 @@ TEST_LOOP(burst_with_short_deadlines_after_a_light_load_is_served, 0, 2)
 
 TEST_LOOP(command_that_needs_much_of_its_deadline_is_served_under_a_light_load, 0, 4)
 {
-    const uint64_t cost_ns = _i % 2 == 0 ? 100 * MS : 300 * MS, other_per_second = _i < 2 ? 0 : 15;
-    open_model(2 * MS);
+    const uint64_t cost_ns = _i % 2 == 0 ? 100 * NS_PER_MS : 300 * NS_PER_MS, other_per_second = _i < 2 ? 0 : 15;
+    open_model(2 * NS_PER_MS);
     open_load(0, 0, 0, UINT64_MAX)->in_flight_max = 1;
-    struct load *load = open_load(1, 0, cost_ns, 0), *other = open_load(2, 1, 20 * MS, 0);
-    load->left_ns = 500 * MS;
+    struct load *load = open_load(1, 0, cost_ns, 0), *other = open_load(2, 1, 20 * NS_PER_MS, 0);
+    load->left_ns = 500 * NS_PER_MS;
 
     for (unsigned i = 0; i < 10; i++) {
         load->unsent++;
@@ -350,8 +350,8 @@ TEST_LOOP(command_that_needs_much_of_its_deadline_is_served_under_a_light_load, 
 TEST(random_arrivals_with_short_deadlines_at_several_nodes_are_served)
 {
     unsigned short seed[3] = {1};
-    open_model(2 * MS);
-    for (unsigned i = 0; i < NODES; i++) open_load(i, i, 50 * MS, 0)->left_ns = 400 * MS;
+    open_model(2 * NS_PER_MS);
+    for (unsigned i = 0; i < NODES; i++) open_load(i, i, 50 * NS_PER_MS, 0)->left_ns = 400 * NS_PER_MS;
 
     /* Eight commands per second need 40 % of the time. */
     for (unsigned step = 0; step < 60000; step++) {
@@ -363,8 +363,8 @@ TEST(random_arrivals_with_short_deadlines_at_several_nodes_are_served)
 
 TEST(node_leaves_the_others_only_the_time_that_they_use)
 {
-    open_model(2 * MS);
-    struct load *other = open_load(0, 1, 10 * MS, 0);
+    open_model(2 * NS_PER_MS);
+    struct load *other = open_load(0, 1, 10 * NS_PER_MS, 0);
     offer_for(other, 30, 3000);
     ck_assert_uint_ge(model.pacers[0].share_percent, 70);
 
@@ -375,8 +375,8 @@ TEST(node_leaves_the_others_only_the_time_that_they_use)
 
 TEST(long_queue_shows_an_overload_before_it_is_applied)
 {
-    open_model(100 * MS);
-    struct load *load = open_load(0, 0, 10 * MS, 0), *other = open_load(1, 1, 10 * MS, 0);
+    open_model(100 * NS_PER_MS);
+    struct load *load = open_load(0, 0, 10 * NS_PER_MS, 0), *other = open_load(1, 1, 10 * NS_PER_MS, 0);
     load->unsent = 1;
     offer_for(other, 30, 3000);
     ck_assert_uint_ge(load->pacer->share_percent, 70);
@@ -390,8 +390,8 @@ TEST(long_queue_shows_an_overload_before_it_is_applied)
 TEST_LOOP(overload_with_short_deadlines_soon_admits_only_commands_that_are_in_time, 0, NODES)
 {
     const unsigned nodes = (unsigned)_i + 1;
-    open_model(2 * MS);
-    for (unsigned i = 0; i < nodes; i++) open_load(i, i, 10 * MS, 0)->left_ns = 80 * MS;
+    open_model(2 * NS_PER_MS);
+    for (unsigned i = 0; i < nodes; i++) open_load(i, i, 10 * NS_PER_MS, 0)->left_ns = 80 * NS_PER_MS;
 
     for (unsigned step = 0; step < 1000; step++) {
         if (step == 100) model.loads[0].late = model.loads[1].late = 0;
@@ -399,63 +399,63 @@ TEST_LOOP(overload_with_short_deadlines_soon_admits_only_commands_that_are_in_ti
         run_for(5);
     }
     ck_assert_uint_eq(model.loads[0].late + model.loads[1].late, 0);
-    ck_assert_uint_ge(model.time.command_ns, 4900 * MS);
+    ck_assert_uint_ge(model.time.command_ns, 4900 * NS_PER_MS);
 }
 
 TEST(one_long_command_does_not_make_cheap_ones_too_late)
 {
-    open_model(70 * MS);
+    open_model(70 * NS_PER_MS);
     struct load *load = open_load(0, 0, 0, 10);
     run_for(500);
 
-    load->cost_ns = 3000 * MS;
+    load->cost_ns = 3000 * NS_PER_MS;
     load->unsent = 1;
     run_for(3100);
 
     load->cost_ns = 0;
     load->unsent = 50;
-    load->left_ns = 900 * MS;
+    load->left_ns = 900 * NS_PER_MS;
     run_for(500);
     ck_assert_uint_eq(load->answered, 50);
 }
 
 TEST(old_cost_does_not_keep_a_flow_out_of_a_node_that_is_never_idle)
 {
-    open_model(5 * MS);
-    const struct load *once_expensive = open_load(0, 0, 400 * MS, 3);
+    open_model(5 * NS_PER_MS);
+    const struct load *once_expensive = open_load(0, 0, 400 * NS_PER_MS, 3);
     run_for(1500);
 
     open_load(1, 0, 0, 1)->in_flight_max = 1;
     send_commands(&model.loads[1]);
-    ck_assert(!is_in_time(once_expensive, 500 * MS));
+    ck_assert(!is_in_time(once_expensive, 500 * NS_PER_MS));
 
     model.loads[1].unsent = UINT64_MAX;
     run_for(2100);
     send_commands(&model.loads[1]);
-    ck_assert(is_in_time(once_expensive, 500 * MS));
+    ck_assert(is_in_time(once_expensive, 500 * NS_PER_MS));
 }
 
 TEST(queue_drains_in_time_only_if_it_is_short_and_moves)
 {
     static struct pacer_waiter waiters[40];
     memset(waiters, 0, sizeof waiters);
-    open_model(MS);
-    struct load *load = open_load(0, 0, 10 * MS, UINT64_MAX);
+    open_model(NS_PER_MS);
+    struct load *load = open_load(0, 0, 10 * NS_PER_MS, UINT64_MAX);
     run_for(2000);
     while (pacer_next(load->pacer) != NULL) send_commands(load);
 
     for (unsigned i = 0; i < 20; i++) pacer_wait(load->pacer, &load->flow, &waiters[i], false);
-    ck_assert(pacer_drains_in_time(load->pacer, 500 * MS, model.now_ns));
-    ck_assert(!pacer_drains_in_time(load->pacer, 500 * MS, model.now_ns + 200 * MS));
+    ck_assert(pacer_drains_in_time(load->pacer, 500 * NS_PER_MS, model.now_ns));
+    ck_assert(!pacer_drains_in_time(load->pacer, 500 * NS_PER_MS, model.now_ns + 200 * NS_PER_MS));
 
     for (unsigned i = 20; i < 40; i++) pacer_wait(load->pacer, &load->flow, &waiters[i], false);
-    ck_assert(!pacer_drains_in_time(load->pacer, 500 * MS, model.now_ns));
+    ck_assert(!pacer_drains_in_time(load->pacer, 500 * NS_PER_MS, model.now_ns));
 }
 
 TEST(short_queue_under_a_light_load_drains_at_full_speed)
 {
-    open_model(MS);
-    struct load *load = open_load(0, 0, 50 * MS, 1), *other = open_load(1, 1, 50 * MS, 0);
+    open_model(NS_PER_MS);
+    struct load *load = open_load(0, 0, 50 * NS_PER_MS, 1), *other = open_load(1, 1, 50 * NS_PER_MS, 0);
     offer_for(other, 8, 2000);
     other->unsent += 4;
     run_for(300);
@@ -463,5 +463,5 @@ TEST(short_queue_under_a_light_load_drains_at_full_speed)
 
     load->unsent = 3;
     run_for(60);
-    ck_assert(pacer_drains_in_time(load->pacer, 250 * MS, model.now_ns));
+    ck_assert(pacer_drains_in_time(load->pacer, 250 * NS_PER_MS, model.now_ns));
 }

@@ -2,10 +2,9 @@
 /* test_shutdown.c - the stages of a shutdown, with a fake node and a fake API server. */
 #include <signal.h>
 
+#include "base/units.h"
 #include "server/shutdown.h"
 #include "tests/support/unit.h"
-
-#define MS UINT64_C(1000000)
 
 static struct fake {
     bool is_spare, is_probed, has_connections;
@@ -84,18 +83,18 @@ TEST(a_node_behind_a_load_balancer_goes_through_every_stage)
 
     shutdown_signal(&shutdown, SIGTERM, 0);
     shutdown_poll(&shutdown, 0);
-    ck_assert_uint_eq(shutdown_poll(&shutdown, 2499 * MS), 2500 * MS);
+    ck_assert_uint_eq(shutdown_poll(&shutdown, 2499 * NS_PER_MS), 2500 * NS_PER_MS);
     ck_assert(fake.is_leaving && !fake.has_announced);
 
-    shutdown_poll(&shutdown, 2500 * MS);
-    ck_assert_uint_eq(shutdown_poll(&shutdown, 2749 * MS), 2750 * MS);
+    shutdown_poll(&shutdown, 2500 * NS_PER_MS);
+    ck_assert_uint_eq(shutdown_poll(&shutdown, 2749 * NS_PER_MS), 2750 * NS_PER_MS);
     ck_assert(fake.has_announced && !fake.node_stops && !fake.api_stops);
 
-    shutdown_poll(&shutdown, 2750 * MS);
-    ck_assert_uint_eq(shutdown_poll(&shutdown, 10749 * MS), 10750 * MS);
+    shutdown_poll(&shutdown, 2750 * NS_PER_MS);
+    ck_assert_uint_eq(shutdown_poll(&shutdown, 10749 * NS_PER_MS), 10750 * NS_PER_MS);
     ck_assert(fake.node_stops && fake.api_stops);
 
-    shutdown_poll(&shutdown, 10750 * MS);
+    shutdown_poll(&shutdown, 10750 * NS_PER_MS);
     ck_assert_int_eq(shutdown.stage, SHUTDOWN_DONE);
 }
 
@@ -118,8 +117,8 @@ TEST(sigint_waits_for_nobody_and_a_second_signal_ends_the_draining)
     shutdown_poll(&shutdown, 0);
     ck_assert_int_eq(shutdown.stage, SHUTDOWN_DRAINING);
 
-    shutdown_signal(&shutdown, SIGTERM, MS);
-    shutdown_poll(&shutdown, MS);
+    shutdown_signal(&shutdown, SIGTERM, NS_PER_MS);
+    shutdown_poll(&shutdown, NS_PER_MS);
     ck_assert_int_eq(shutdown.stage, SHUTDOWN_DONE);
 }
 
@@ -134,23 +133,23 @@ TEST(a_node_stays_if_the_quorum_needs_it_at_any_stage)
     ck_assert(!fake.is_leaving);
 
     fake.is_spare = true;
-    shutdown_poll(&shutdown, 1000 * MS);
+    shutdown_poll(&shutdown, 1000 * NS_PER_MS);
     ck_assert(fake.is_leaving);
 
     fake.is_spare = false;
-    shutdown_poll(&shutdown, 5000 * MS);
+    shutdown_poll(&shutdown, 5000 * NS_PER_MS);
     ck_assert(!fake.is_leaving && !fake.has_announced);
 
     fake.is_spare = true;
-    shutdown_poll(&shutdown, 6000 * MS);
-    shutdown_poll(&shutdown, 8500 * MS);
+    shutdown_poll(&shutdown, 6000 * NS_PER_MS);
+    shutdown_poll(&shutdown, 8500 * NS_PER_MS);
     ck_assert(fake.has_announced);
 
     fake.is_spare = false;
-    shutdown_poll(&shutdown, 20000 * MS);
+    shutdown_poll(&shutdown, 20000 * NS_PER_MS);
     ck_assert(!fake.node_stops);
 
     fake.is_spare = true;
-    shutdown_poll(&shutdown, 21000 * MS);
+    shutdown_poll(&shutdown, 21000 * NS_PER_MS);
     ck_assert(fake.node_stops);
 }

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/random.h"
+#include "base/units.h"
 #include "lockstep/errors.h"
 #include "storage/directory/boot.h"
 #include "storage/directory/record_file.h"
@@ -116,7 +117,7 @@ static bool write_frame(uint32_t payload_bytes)
 static void move_to_data_mdb(void)
 {
     storage_commit(store.storage, acknowledged);
-    store_run_log(&store, 1000000000);
+    store_run_log(&store, NS_PER_SECOND);
 }
 
 /* Frames of one page each. data.mdb learns nothing of the last `unknown` ones. */

@@ -10,13 +10,14 @@
 #include <stdlib.h>
 
 #include "base/encoding.h"
+#include "base/units.h"
 #include "statemachine/runtime/managed/tables/message_types.h"
 
 /* A row has up to 100 levels below its own, and the message in an Any may have as many again. A message takes up to two
  * levels of JSON, of which row_json.c accepts 1,000. */
 enum { JSON_NESTING_MAX = 500 };
 enum { JSON_SPARE_BYTES = 32 << 10 }; /* that a longer style leaves for the rest of a reply, so it never costs a row */
-enum { NANOS_PER_SECOND = 1000000000, SECONDS_PER_DAY = 86400 };
+constexpr int64_t SECONDS_PER_DAY = NS_PER_DAY / NS_PER_SECOND;
 
 /* No library can parse a row with this problem, so it is an error. Any other problem only makes a field unknown. */
 static const char json_corrupt[] = "the bytes are not such a message";
@@ -451,7 +452,7 @@ static void printer_timestamp(struct printer *printer, const struct message_type
     const int64_t seconds = (int64_t)message_last(message, 1).value;
     const int32_t nanos = (int32_t)message_last(message, 2).value;
     (void)type;
-    if (seconds < first_second || seconds > last_second || nanos < 0 || nanos >= NANOS_PER_SECOND) {
+    if (seconds < first_second || seconds > last_second || nanos < 0 || nanos >= (int64_t)NS_PER_SECOND) {
         printer_fail(printer, "a Timestamp is out of range");
         return;
     }
@@ -479,7 +480,7 @@ static void printer_duration(struct printer *printer, const struct message_type 
     const int64_t nanos = (int32_t)message_last(message, 2).value;
     const uint64_t whole = seconds < 0 ? 0 - (uint64_t)seconds : (uint64_t)seconds;
     (void)type;
-    if (llabs(nanos) >= NANOS_PER_SECOND) printer_fail(printer, "a Duration is out of range");
+    if (llabs(nanos) >= (int64_t)NS_PER_SECOND) printer_fail(printer, "a Duration is out of range");
 
     if (!printer->is_flat) printer_text(printer, "\"");
     (void)buffer_print(printer->to, "%s%" PRIu64, seconds < 0 || nanos < 0 ? "-" : "", whole);

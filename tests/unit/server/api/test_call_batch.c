@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/units.h"
 #include "server/api/http/http.h"
 #include "statemachine/runner/queries/step.h"
 #include "tests/unit/server/api/rig.h"
@@ -99,7 +100,7 @@ TEST(each_query_has_its_own_consistency_and_deadline_within_that_of_the_batch)
 {
     struct pb_batch_call calls[] = {query("a", 200), query("b", 60000), query("c", 0)};
     calls[1].request = ENCODED((struct pb_query_request){.consistency = CONSISTENCY_LOCAL, .min_index = 9});
-    const struct client_call *batch = send_batch(calls, 3, 1000 * API_MS);
+    const struct client_call *batch = send_batch(calls, 3, 1000 * NS_PER_MS);
     ck_assert(rig.node.asked[0].query.consistency == NODE_LINEARIZABLE);
     ck_assert(rig.node.asked[1].query.consistency == NODE_LOCAL && rig.node.asked[1].query.min_index == 9);
 

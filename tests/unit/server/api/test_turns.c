@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/units.h"
 #include "server/api/http/http.h"
 #include "tests/unit/server/api/rig.h"
 
@@ -11,7 +12,6 @@
 #define XX      slice_of("xx") /* a valid message of any type: a number in the unknown field 15 */
 
 enum { UNKNOWN_MAX = 4 }; /* so many commands of unknown cost fill the budget */
-enum { SECOND_NS = 1000 * API_MS };
 enum way { PROPOSE, PROPOSE_WITHOUT_RETRIES, STREAM, SERVICE, SERVICE_STREAM, ENTITY, WAYS };
 
 static struct rig rig;
@@ -89,7 +89,7 @@ TEST_LOOP(command_waits_outside_the_log_until_its_turn, 0, WAYS)
 
 TEST_LOOP(command_that_cannot_be_served_in_time_is_rejected_and_never_proposed, 0, WAYS)
 {
-    const struct client_call *call = send_by((enum way)_i, greedy, 0, SECOND_NS);
+    const struct client_call *call = send_by((enum way)_i, greedy, 0, NS_PER_SECOND);
     rig_wait(&rig, 450);
     ck_assert_uint_eq(call->ends, 0);
     rig_wait(&rig, 150);
@@ -107,7 +107,7 @@ TEST(end_of_a_burst_is_served_after_half_of_its_time)
 {
     rig.node.cost_ms = 50;
     const struct client_call *last = NULL;
-    for (unsigned i = 0; i < 11; i++) last = send_by(PROPOSE, greedy, i, SECOND_NS);
+    for (unsigned i = 0; i < 11; i++) last = send_by(PROPOSE, greedy, i, NS_PER_SECOND);
 
     while (fake_open_count(&rig.node) > 0) {
         rig_wait(&rig, 50);
@@ -122,7 +122,7 @@ TEST_LOOP(rejected_command_counts_once_for_its_method, 0, WAYS)
         [PROPOSE] = "apply",       [PROPOSE_WITHOUT_RETRIES] = "apply",  [STREAM] = "apply",
         [SERVICE] = COUNTER "Add", [SERVICE_STREAM] = COUNTER "AddEach", [ENTITY] = "/lockstep.v1.Entities/Ask",
     };
-    send_by((enum way)_i, greedy, 0, SECOND_NS);
+    send_by((enum way)_i, greedy, 0, NS_PER_SECOND);
     rig_wait(&rig, 600);
 
     ck_assert_uint_eq(rig.node.unserved.unserved[UNSERVED_REJECTED], 1);
@@ -133,7 +133,7 @@ TEST_LOOP(rejected_command_counts_once_for_its_method, 0, WAYS)
 TEST_LOOP(rejection_names_the_obstacle_at_which_the_call_has_waited, 0, WAYS)
 {
     rig.node.obstacle = "the state machine is being upgraded; try again";
-    const struct client_call *call = send_by((enum way)_i, greedy, 0, SECOND_NS);
+    const struct client_call *call = send_by((enum way)_i, greedy, 0, NS_PER_SECOND);
     rig_wait(&rig, 400);
     rig.node.obstacle = NULL;
     rig_wait(&rig, 200);
@@ -168,7 +168,7 @@ TEST_LOOP(rejection_does_not_hide_an_earlier_attempt_with_an_unknown_outcome, 0,
     rig.node.cost_ms = 100;
     answer(UNKNOWN_MAX, 0);
     const char *path = _i == 0 ? rpc_path(RPC_PROPOSE) : COUNTER "Add";
-    const struct client_call *call = start(polite, 0, path, XX, 2 * SECOND_NS, METADATA("idempotency-key", "k"));
+    const struct client_call *call = start(polite, 0, path, XX, 2 * NS_PER_SECOND, METADATA("idempotency-key", "k"));
     for (unsigned i = 0; i < 2 * UNKNOWN_MAX; i++) send_by(PROPOSE, greedy, i, 0);
     answer(1, LOCKSTEP_EUNKNOWN);
 
@@ -245,7 +245,7 @@ static void fail_once(enum failure failure)
     const char *path = failure == OVERLOAD ? COUNTER "Add" : rpc_path(RPC_QUERY);
     if (failure == MACHINES_REJECTION) path = pb_method_of(KIND_FINISH)->path;
     rig.node.refuse = failure == OTHER_LIMIT ? LOCKSTEP_EFULL : 0;
-    struct client_call *call = start(polite, 0, path, XX, 500 * API_MS, NULL);
+    struct client_call *call = start(polite, 0, path, XX, 500 * NS_PER_MS, NULL);
 
     if (failure == MACHINES_REJECTION) {
         rig.node.owner.proposed(rig.api, rig.node.asked[--rig.node.asked_count].tag,

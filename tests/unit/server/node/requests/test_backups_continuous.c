@@ -74,13 +74,13 @@ TEST(the_directory_remembers_its_retention_period_and_the_longest_of_several_cou
     ck_assert_uint_eq(retention_read(d, "b", 0), RETENTION_DEFAULT_NS);
 
     write_and_follow();
-    expect_ok(retention_store(d, "b", 90 * RETENTION_DAY_NS, why, sizeof why));
+    expect_ok(retention_store(d, "b", 90 * NS_PER_DAY, why, sizeof why));
     expect_ok(d->open(d->context, "b/keep-60", DISK_CREATE, &copied));
     d->close(copied);
-    ck_assert_uint_eq(retention_read(d, "b", 0), 90 * RETENTION_DAY_NS);
+    ck_assert_uint_eq(retention_read(d, "b", 0), 90 * NS_PER_DAY);
 
-    expect_ok(retention_store(d, "b", 8 * RETENTION_DAY_NS + 1, why, sizeof why));
-    ck_assert_uint_eq(retention_read(d, "b", 0), 8 * RETENTION_DAY_NS + SECOND);
+    expect_ok(retention_store(d, "b", 8 * NS_PER_DAY + 1, why, sizeof why));
+    ck_assert_uint_eq(retention_read(d, "b", 0), 8 * NS_PER_DAY + SECOND);
 
     expect_ok(retention_store(d, "b", SECOND, why, sizeof why));
     ck_assert_uint_eq(retention_read(d, "b", 0), RETENTION_DEFAULT_NS);
@@ -91,7 +91,7 @@ TEST(a_directory_without_a_record_has_the_default_period_only_if_its_history_fit
 {
     options.base_every_ns = SECOND;
     begin_with((struct cluster_options){.nodes = 1});
-    const uint64_t month_later_ns = cluster_wall_ns(cluster) + 30 * RETENTION_DAY_NS;
+    const uint64_t month_later_ns = cluster_wall_ns(cluster) + 30 * NS_PER_DAY;
     write_and_follow();
     ck_assert_uint_eq(retention_read(sim_disk(disk), "b", month_later_ns), RETENTION_DEFAULT_NS);
 
