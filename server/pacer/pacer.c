@@ -43,6 +43,7 @@ static bool pacer_group_has_space(const struct pacer_group *group)
 static void pacer_queue_add(struct pacer_group *group, struct pacer_waiter *waiter, bool is_first)
 {
     lk_assert(waiter->group == NULL);
+    lk_assert((group->queue_length == 0) == TAILQ_EMPTY(&group->queue));
 
     if (is_first)
         TAILQ_INSERT_HEAD(&group->queue, waiter, link);
@@ -54,6 +55,9 @@ static void pacer_queue_add(struct pacer_group *group, struct pacer_waiter *wait
 
 static void pacer_queue_remove(struct pacer_waiter *waiter)
 {
+    lk_assert(waiter->group != NULL);
+    lk_assert(waiter->group->queue_length > 0);
+
     TAILQ_REMOVE(&waiter->group->queue, waiter, link);
     waiter->group->queue_length--;
     waiter->group = NULL;
@@ -152,6 +156,9 @@ static uint64_t pacer_weight_ns(const struct pacer *pacer, const struct pacer_co
 /* Bring the pacer's sums up to date, after any change to a flow. */
 static void pacer_count_work(struct pacer *pacer, struct pacer_group *flow)
 {
+    lk_assert(pacer->work.pending_ns >= flow->work.pending_ns);
+    lk_assert(pacer->work.known_ns >= flow->work.known_ns);
+
     const struct pacer_cost *cost = pacer_cost_of(flow);
     const uint64_t weight_ns = pacer_weight_ns(pacer, cost);
     const uint64_t known = cost->samples > 0 ? flow->pending : 0;
@@ -165,6 +172,8 @@ static void pacer_count_work(struct pacer *pacer, struct pacer_group *flow)
     pacer->work.full_ns += work.full_ns - flow->work.full_ns;
     pacer->work.waiting_ns += work.waiting_ns - flow->work.waiting_ns;
     flow->work = work;
+
+    lk_assert(pacer->work.known_ns <= pacer->work.pending_ns);
 }
 
 /* --- the budget --- */
@@ -337,6 +346,7 @@ bool pacer_is_in_time(const struct pacer *pacer, const struct pacer_group *flow,
 void pacer_begin(struct pacer *pacer, struct pacer_group *flow, uint64_t bytes, uint64_t now_ns)
 {
     lk_assert(flow->parent != NULL);
+    lk_assert(flow->parent->parent == &pacer->node);
 
     for (struct pacer_group *group = flow; group != NULL; group = group->parent) {
         /* After a long rest, the window has to grow again. */
@@ -387,18 +397,27 @@ void pacer_finish(struct pacer *pacer, struct pacer_group *flow, uint64_t bytes,
     if (outcome.has_cost || outcome.position != 0) pacer_count_answer(pacer, flow, outcome, now_ns);
 
     for (struct pacer_group *group = flow; group != NULL; group = group->parent) {
+        lk_assert(group->pending > 0);
+        lk_assert(group->pending_bytes >= bytes);
         group->pending--;
         group->pending_bytes -= bytes;
     }
 
     pacer_count_work(pacer, flow);
     pacer_requeue(flow);
+
+    /* Whatever outlived the last command would count against all later ones. */
+    if (flow->pending == 0) lk_assert(flow->pending_bytes == 0);
+    if (pacer->node.pending == 0) lk_assert(pacer->work.pending_ns == 0);
 }
 
 /* --- turns --- */
 
 void pacer_wait(struct pacer *pacer, struct pacer_group *flow, struct pacer_waiter *waiter, bool is_first)
 {
+    lk_assert(flow->parent != NULL);
+    lk_assert(flow->parent->parent == &pacer->node);
+
     pacer_queue_add(flow, waiter, is_first);
     pacer_count_work(pacer, flow);
     pacer_requeue(flow);
@@ -436,6 +455,12 @@ void pacer_leave(struct pacer *pacer, struct pacer_waiter *waiter)
 static struct pacer_group *pacer_first_group(const struct pacer *pacer, struct pacer_group *parent)
 {
     struct pacer_group *group = (struct pacer_group *)TAILQ_FIRST(&parent->queue);
+    lk_assert(group != NULL);
+    lk_assert(group->parent == parent);
+
+    /* Only a group that can begin a command is queued. */
+    lk_assert(group->queue_length > 0);
+    lk_assert(pacer_group_has_space(group));
     if (group->turn_left > 0) return group;
 
     /* Turns have equal time. With equal counts, cheap commands would be as slow as a neighbour's expensive ones. */
@@ -454,6 +479,7 @@ struct pacer_waiter *pacer_next(struct pacer *pacer)
     struct pacer_group *client = pacer_first_group(pacer, &pacer->node);
     struct pacer_group *flow = pacer_first_group(pacer, client);
     struct pacer_waiter *waiter = TAILQ_FIRST(&flow->queue);
+    lk_assert(waiter->group == flow);
 
     pacer_leave(pacer, waiter);
     pacer->turn = waiter;

@@ -130,6 +130,9 @@ static XXH128_hash_t key_slot_hash(const struct key_slot *slot)
 /* Copy the oldest key that the snapshot in progress still lacks into that snapshot. */
 static void key_ring_write_next(struct key_ring *ring)
 {
+    lk_assert(ring->frozen_next < ring->frozen_end);
+    lk_assert(ring->end - ring->frozen_next <= ring->capacity); /* its slot has not been reused */
+
     memcpy(ring->frozen_to, key_slot_of(ring, ring->frozen_next++), ring->frozen_record_bytes);
     ring->frozen_to += ring->frozen_record_bytes;
 }
@@ -167,6 +170,15 @@ void key_ring_push(struct key_ring *ring, const struct key *key, uint32_t tag)
     ring->end++;
 }
 
+/* The hash is a running sum, so an error in it would otherwise stay, and make this replica seem to diverge. */
+static void key_ring_assert_hash(const struct key_ring *ring)
+{
+    if (key_ring_count(ring) > 0) return;
+
+    lk_assert(ring->hash.low == 0);
+    lk_assert(ring->hash.high == 0);
+}
+
 void key_ring_pop(struct key_ring *ring)
 {
     lk_assert(key_ring_count(ring) > 0);
@@ -174,6 +186,7 @@ void key_ring_pop(struct key_ring *ring)
     const XXH128_hash_t hash = key_slot_hash(key_slot_of(ring, ring->first++));
     ring->hash.low -= hash.low64;
     ring->hash.high -= hash.high64;
+    key_ring_assert_hash(ring);
 }
 
 const struct key_block *key_ring_first_block(const struct key_ring *ring)
@@ -190,10 +203,13 @@ void key_ring_pop_block(struct key_ring *ring)
     ring->hash.low -= block->hash.low;
     ring->hash.high -= block->hash.high;
     ring->first += KEY_BLOCK_KEYS;
+    key_ring_assert_hash(ring);
 }
 
 void key_ring_freeze(struct key_ring *ring, uint8_t *to, uint32_t record_bytes)
 {
+    lk_assert(record_bytes == KEY_RECORD_BYTES || record_bytes == KEY_RECORD_BYTES_TAGGED);
+
     ring->frozen_to = to;
     ring->frozen_record_bytes = record_bytes;
     ring->frozen_next = ring->first;

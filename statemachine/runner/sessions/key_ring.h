@@ -7,6 +7,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/assert.h"
 #include "base/ids.h"
 #include "lockstep/machine.h"
 #include "statemachine/runner/sessions/key_id.h"
@@ -65,6 +66,7 @@ static inline uint32_t key_ring_count(const struct key_ring *ring)
 /* The key that has `older_count` keys before it. Like the result of key_ring_find(), valid until the ring changes. */
 static inline const struct key_slot *key_ring_at(const struct key_ring *ring, uint32_t older_count)
 {
+    lk_assert(older_count < key_ring_count(ring));
     return &ring->slots[(ring->first + older_count) % ring->capacity];
 }
 

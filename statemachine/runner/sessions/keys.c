@@ -75,6 +75,13 @@ struct keys {
     uint32_t admitted_tag;
 };
 
+/* The marks count keys at the old end of their queues. keys_read() rejects bytes for which that is not so. */
+static void keys_assert_marks(const struct keys *keys)
+{
+    lk_assert(keys->marks.evictable_count <= key_ring_count(&keys->ordinary));
+    lk_assert(keys->marks.rewound_count <= key_ring_count(&keys->dated));
+}
+
 struct keys *keys_open(uint32_t keys_max, uint64_t kept_ns_min, uint64_t hash_key)
 {
     struct keys *keys = malloc(sizeof *keys);
@@ -158,14 +165,18 @@ static uint32_t *keys_tally_of(const struct keys *keys, uint32_t tag, unsigned h
 
 static void keys_tally_add(struct keys *keys, uint32_t tag, int change)
 {
-    *keys_tally_of(keys, tag, 0) += (uint32_t)change;
-    *keys_tally_of(keys, tag, 1) += (uint32_t)change;
+    for (unsigned half = 0; half < 2; half++) {
+        uint32_t *tally = keys_tally_of(keys, tag, half);
+        lk_assert(change > 0 || *tally > 0);
+        *tally += (uint32_t)change;
+    }
 }
 
 static enum key_verdict keys_judge_share(const struct keys *keys, uint32_t tag, const char *client)
 {
     const uint32_t held = MIN(*keys_tally_of(keys, tag, 0), *keys_tally_of(keys, tag, 1));
     uint32_t free_count = keys->ordinary.capacity - key_ring_count(&keys->ordinary) + keys->marks.evictable_count;
+    lk_assert(held + free_count <= keys->ordinary.capacity); /* the tallies count only keys within the retention */
 
     /* A proxy can name any number of callers, whose shares together would leave nothing for the other clients. */
     if (command_client_is_caller(client)) free_count -= MIN(free_count, keys->ordinary.capacity / KEYS_RESERVE_DIVISOR);
@@ -280,6 +291,7 @@ static bool keys_evict_ordinary_block(struct keys *keys)
     if (block == NULL || (block->tag_bits & KEY_TAG_HAS_DATE) != 0) return false;
     if (!keys_ordinary_has_expired(keys, KEY_BLOCK_KEYS - 1)) return false;
 
+    lk_assert(keys->marks.evictable_count >= KEY_BLOCK_KEYS);
     keys->marks.evictable_count -= KEY_BLOCK_KEYS;
     key_ring_pop_block(&keys->ordinary);
     return true;
@@ -310,6 +322,7 @@ void keys_pass_time(struct keys *keys, uint64_t passed_ns, uint64_t time_ns)
         if (!keys_evict_dated_block(keys)) keys_evict_dated(keys);
 
     while (keys_parked_has_expired(keys, time_ns)) keys_evict_parked(keys, time_ns);
+    keys_assert_marks(keys);
 }
 
 /* A horizon in the future would reject every new key. So evicted keys with a later date are no longer recognized. */
@@ -342,6 +355,7 @@ static enum key_verdict keys_admit_dated(struct keys *keys, uint64_t date_ms)
     if (date_ms <= keys->marks.horizon_ms || keys->keys_max == 0) return KEY_TOO_OLD;
 
     if (key_ring_count(&keys->dated) == keys->dated.capacity) keys_evict_dated(keys);
+    lk_assert(key_ring_count(&keys->dated) < keys->dated.capacity);
     return KEY_ADMITTED;
 }
 
@@ -358,6 +372,7 @@ static enum key_verdict keys_admit_ordinary(struct keys *keys, const char *clien
     }
 
     if (verdict != KEY_SHARE_USED && is_crowded && may_evict) keys_evict_ordinary(keys, time_ns);
+    lk_assert(verdict == KEY_SHARE_USED || key_ring_count(&keys->ordinary) < keys->ordinary.capacity);
     return verdict;
 }
 
@@ -382,8 +397,11 @@ struct key_id keys_add(struct keys *keys, struct key key)
     key.added_ns = keys->clock_ns;
 
     const bool is_dated = key_seq_is_dated(key.id.seq);
+    lk_assert(!is_dated || keys->admitted_tag == 0); /* a snapshot has no tags for dated keys */
     key_ring_push(is_dated ? &keys->dated : &keys->ordinary, &key, keys->admitted_tag);
     if (!is_dated) keys_tally_add(keys, keys->admitted_tag, 1);
+
+    keys_assert_marks(keys);
     return key.id;
 }
 
@@ -452,6 +470,7 @@ void keys_freeze(struct keys *keys, uint8_t *to)
     marks.dated_count = key_ring_count(&keys->dated);
     lk_assert(has_marks || marks.dated_count == 0);
     lk_assert(has_parking || parked_count == 0);
+    keys_assert_marks(keys); /* or the snapshot could not be read */
 
     memcpy(to, &header, sizeof header);
     if (has_marks) memcpy(to + sizeof header, &marks, sizeof marks);

@@ -40,8 +40,7 @@ struct pb_dead_letter indexes_describe_dead_letter(struct background *b, struct 
     const struct slice name = index_letter_name(&letter.message);
     if (name.size == 0) return letter;
 
-    letter.message =
-        (struct pb_kept_message){.kind = slice_of("index"), .timer = name, .code = LOCKSTEP_FAULTED};
+    letter.message = (struct pb_kept_message){.kind = slice_of("index"), .timer = name, .code = LOCKSTEP_FAULTED};
     return letter;
 }
 
@@ -126,6 +125,10 @@ static enum index_urgency indexes_choose(struct managed *managed, struct index *
         *ret = index;
         highest = urgency;
     }
+
+    /* Writes and scans skip the catalog if no index is unfinished. */
+    lk_assert(engine->has_unfinished || !engine->has_sweep);
+    lk_assert(engine->has_unfinished || engine->due_ns == NEVER);
     return highest;
 }
 

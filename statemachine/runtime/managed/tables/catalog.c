@@ -67,6 +67,12 @@ void catalog_store(struct managed *managed, const struct index *index, const str
 void catalog_begin_phase(struct managed *managed, const struct index *index, enum index_phase phase,
                          enum index_flaws flaws)
 {
+    lk_assert(index->spec != NULL || phase == INDEX_CLEARING);
+    lk_assert(flaws == 0 || (phase != INDEX_CLEARING && phase != INDEX_READY));
+
+    /* Without a flaw there is no repair, and the sweep would be loaded as a verification. */
+    lk_assert(phase != INDEX_SWEEPING || (flaws & INDEX_HAS_STALE_ENTRIES) != 0);
+
     catalog_store(managed, index, &(struct index_record){.state = {.phase = phase, .flaws = flaws}});
     if (phase == INDEX_READY) return;
 
@@ -98,6 +104,7 @@ bool catalog_next(const struct managed *managed, struct index *index)
 
 bool index_is_complete(const struct managed *managed, const struct index *index)
 {
+    lk_assert(index->spec != NULL);
     if (!managed->tables.has_unfinished) return true;
 
     const struct index_record record = catalog_load(managed, index);

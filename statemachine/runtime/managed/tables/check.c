@@ -31,6 +31,8 @@ struct check_step {
 
 static void check_load_table(const struct check_step *step, struct checked_table *ret)
 {
+    lk_assert(step->pass->table < step->managed->tables.table_count);
+
     ret->table = step->managed->tables.schema->tables[step->pass->table];
     ret->index_count = table_index_count(ret->table);
 
@@ -148,6 +150,8 @@ static bool check_end_table(struct check_step *step, const struct checked_table 
 /* Check the next rows of the current table. false = see `why`. */
 static bool check_table(struct check_step *step)
 {
+    lk_assert(step->rows_left > 0);
+
     struct lockstep_map *map = step->managed->call.map;
     struct table_pass *pass = step->pass;
     struct checked_table checked;
@@ -182,6 +186,8 @@ static int check_enter_step(void *argument)
 
 void tables_check_all(struct managed *managed)
 {
+    lk_assert(managed->call.is_open);
+
     struct table_pass pass = {0};
     (void)check_enter_step(&(struct check_step){.managed = managed, .pass = &pass, .rows_left = UINT64_MAX});
 }
@@ -223,6 +229,9 @@ static uint64_t check_count_rows(const struct managed *managed)
 
 int tables_check_rows(struct managed *managed, struct runtime_check *ret)
 {
+    lk_assert(!managed->call.is_open);
+    lk_assert(tables_need_check(managed));
+
     struct managed_call *call = &managed->call;
     struct check_step step = {
         .managed = managed, .pass = &managed->tables.pass, .rows_left = CHECK_ROWS_PER_STEP, .is_dry_run = true};

@@ -11,16 +11,21 @@
 /* The part of an entry that two rows may share. */
 static struct lockstep_bytes entry_without_id(struct lockstep_bytes entry, const struct decoded_row *row)
 {
+    lk_assert(entry.count > row->id.count);
+
     return (struct lockstep_bytes){entry.at, entry.count - row->id.count};
 }
 
 void duplicates_add(struct duplicate_search *search, size_t index_number, const struct decoded_row *row,
                     const struct entry_list *list)
 {
+    lk_assert(index_number < LOCKSTEP_INDEXES_MAX);
+
     for (size_t i = 0; i < list->count; i++) {
         const struct lockstep_bytes key = entry_without_id(list->entries[i], row);
         if (hash_set_add(&search->hashes, XXH3_64bits(key.at, key.count)) || search->count++ > 0) continue;
 
+        lk_assert(list->entries[i].count <= sizeof search->entry);
         search->index_number = index_number;
         search->key_bytes = key.count;
         search->id_bytes = row->id.count;
@@ -31,6 +36,8 @@ void duplicates_add(struct duplicate_search *search, size_t index_number, const 
 bool duplicates_name_pair(struct duplicate_search *search, const struct index *index, const struct decoded_row *row,
                           const struct entry_list *list)
 {
+    lk_assert(search->count > 0);
+
     const struct lockstep_bytes key = {search->entry, search->key_bytes};
     const struct lockstep_bytes later_id = {search->entry + search->key_bytes, search->id_bytes};
 

@@ -49,6 +49,7 @@ void table_engine_open(struct managed *managed)
     entry_list_open(&engine->probe);
 
     /* A state machine without tables keeps the direct writes. */
+    lk_assert(managed->call.interface.calls != &engine->calls);
     engine->map_calls = managed->call.interface.calls;
     engine->calls = *engine->map_calls;
     engine->calls.tables = &table_calls;

@@ -103,16 +103,17 @@ static void entries_add(struct lockstep_index_keys *interface, struct lockstep_b
 
     /* The buffer may still move, so the addresses are filled in at the end. */
     const struct lockstep_bytes item = {NULL, index->prefix_bytes + key.count + 1 + collector->id.count};
-    uint8_t *to = buffer_claim(&list->bytes, item.count);
-    if (to == NULL || !buffer_append(&list->items, &item, sizeof item)) {
+    uint8_t *entry = buffer_claim(&list->bytes, item.count);
+    if (entry == NULL || !buffer_append(&list->items, &item, sizeof item)) {
         collector->lacks_memory = true;
         return;
     }
 
-    to = copy_bytes(to, index->prefix, index->prefix_bytes);
+    uint8_t *to = copy_bytes(entry, index->prefix, index->prefix_bytes);
     to = copy_bytes(to, key.at, key.count);
     *to++ = 0;
-    (void)copy_bytes(to, collector->id.at, collector->id.count);
+    to = copy_bytes(to, collector->id.at, collector->id.count);
+    lk_assert(to == entry + item.count);
     buffer_commit(&list->bytes, item.count);
 }
 
@@ -145,6 +146,9 @@ static void entries_sort(struct entry_list *list)
 int entries_compute(struct managed *managed, const struct index *index, const struct decoded_row *row,
                     struct entry_list *list, char why[WHY_BYTES])
 {
+    lk_assert(index->spec != NULL);
+    lk_assert(row->table == index->table);
+
     buffer_clear(&list->bytes);
     buffer_clear(&list->items);
     list->count = 0;
@@ -183,12 +187,17 @@ struct lockstep_bytes entry_id(const struct lockstep_range *pair)
 
 void entry_put(struct managed *managed, struct lockstep_bytes entry, const struct decoded_row *row)
 {
+    lk_assert(entry.count > row->id.count);
+    lk_assert(entry.count <= LOCKSTEP_STATE_KEY_BYTES_MAX);
+
     const uint16_t id_bytes = (uint16_t)row->id.count;
     managed_call_put(&managed->call, MANAGED_ROWS, entry, (struct lockstep_bytes){&id_bytes, sizeof id_bytes});
 }
 
 bool entry_is_stale(struct managed *managed, const struct index *index, const struct lockstep_range *pair)
 {
+    lk_assert(index->table != NULL);
+
     struct entry_list *list = &managed->tables.probe;
     list->count = 0;
 
@@ -218,6 +227,8 @@ void entries_describe_duplicate(const struct index *index, struct lockstep_bytes
 bool entry_has_duplicate(struct managed *managed, const struct index *index, struct lockstep_bytes entry,
                          const struct decoded_row *row, char why[WHY_BYTES])
 {
+    lk_assert(entry.count > row->id.count);
+
     struct lockstep_map *map = managed->call.map;
     struct lockstep_range equals = {.prefix = {entry.at, entry.count - row->id.count}};
 

@@ -1,8 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* internal.h - what the files of this directory share. Thread: the state machine thread. */
+/* internal.h - what the files of this directory share. Thread: the state machine thread.
+ *
+ * Every replica would fail an assertion at the same command. So assertions cover only what the engine itself has
+ * computed: never a stored row, entry or phase, nor anything that the author can change, such as a scan's position. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNTIME_MANAGED_TABLES_INTERNAL_H
 #define LOCKSTEP_STATEMACHINE_RUNTIME_MANAGED_TABLES_INTERNAL_H
 
+#include "base/assert.h"
 #include "statemachine/runtime/managed/managed_internal.h"
 
 enum {

@@ -54,6 +54,8 @@ void own_writes_record(struct managed *managed, const struct lockstep_table_spec
                        const struct lockstep_index_spec *index, struct lockstep_bytes id, bool is_created,
                        const struct lockstep_bytes *old_keys, size_t old_count)
 {
+    lk_assert(own_writes_matter(managed, table));
+
     size_t bytes = sizeof(struct row_change) + id.count;
     for (size_t i = 0; i < old_count; i++) bytes += sizeof *old_keys + old_keys[i].count;
 
@@ -67,7 +69,9 @@ void own_writes_record(struct managed *managed, const struct lockstep_table_spec
         to = copy_bytes(to, old_keys[i].at, old_keys[i].count);
     }
     change->id = (struct lockstep_bytes){memcpy(to, id.at, id.count), id.count};
+    lk_assert(to + id.count == (uint8_t *)change + bytes);
 
+    lk_assert(*managed->tables.next_change == NULL);
     *managed->tables.next_change = change;
     managed->tables.next_change = &change->next;
 }
@@ -78,6 +82,8 @@ void own_writes_record(struct managed *managed, const struct lockstep_table_spec
 static struct row_visits *visits_find(const struct managed *managed, const struct own_writes *writes,
                                       struct lockstep_bytes id)
 {
+    lk_assert(writes->count < writes->capacity); /* or the search might never end */
+
     uint64_t seed;
     memcpy(&seed, managed->call.interface.host->secret, sizeof seed);
 
@@ -90,6 +96,9 @@ static struct row_visits *visits_find(const struct managed *managed, const struc
 /* Move the slots to new memory. Returns false, and changes nothing, if memory has run out. */
 static bool visits_resize(struct managed *managed, struct own_writes *writes, size_t capacity)
 {
+    lk_assert(capacity > writes->capacity);
+    lk_assert((capacity & (capacity - 1)) == 0);
+
     const struct own_writes old = *writes;
     struct row_visits *slots = tables_scratch(managed, capacity * sizeof *slots);
     if (slots == NULL) return false;

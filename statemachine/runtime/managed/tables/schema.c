@@ -94,7 +94,9 @@ uint64_t schema_table_bit(const struct lockstep_schema *schema, const struct loc
     static_assert(LOCKSTEP_TABLES_MAX <= 64, "each table has a bit");
 
     size_t number = 0;
-    while (schema->tables[number] != table) number++;
+    while (number < LOCKSTEP_TABLES_MAX && schema->tables[number] != table) number++;
+
+    lk_assert(number < LOCKSTEP_TABLES_MAX); /* the table is the schema's own, and no copy */
     return UINT64_C(1) << number;
 }
 

@@ -33,6 +33,7 @@ static void index_clear(struct index_run *run)
         run->record.state.removed_entries++;
     }
 
+    lk_assert(run->cost <= managed->tables.step_cost); /* any lower cost means that no entry is left */
     run->record.cursor = entries.key;
     if (run->cost == managed->tables.step_cost)
         catalog_store(managed, run->index, &run->record);
@@ -86,6 +87,9 @@ enum index_walk { WALK_CONTINUES, WALK_IS_COMPLETE, WALK_HAS_FAILED };
 static enum index_walk index_walk(struct index_run *run,
                                   bool (*visit)(struct index_run *run, const struct decoded_row *row))
 {
+    lk_assert(run->index->table != NULL);
+    lk_assert(run->managed->call.is_open);
+
     struct managed *managed = run->managed;
     char buffer[TABLE_PREFIX_BYTES_MAX + 1];
     struct lockstep_range rows = table_rows(run->index->table, buffer);
@@ -206,6 +210,8 @@ static int index_enter_step(void *argument)
 
 int index_step(struct managed *managed, const struct index *index, uint64_t *cost, char why[WHY_BYTES])
 {
+    lk_assert(!managed->call.is_open);
+
     struct managed_call *call = &managed->call;
     struct index_run run = {.managed = managed, .index = index, .why = why};
     why[0] = 0;

@@ -67,6 +67,8 @@ static void index_adopt(struct managed *managed, const struct index *index, bool
 
 bool indexes_adopt(struct managed *managed, enum index_origin origin)
 {
+    lk_assert(!managed->call.is_open);
+
     struct table_engine *engine = &managed->tables;
     engine->finding[0] = 0;
     engine->newly_indexed = 0;

@@ -101,6 +101,8 @@ static void index_plan_sweep(struct managed *managed, const struct index *index)
 static void index_update(struct managed *managed, const struct index *index, struct lockstep_bytes key,
                          const struct decoded_row *old, const struct decoded_row *row)
 {
+    lk_assert(old != NULL || row != NULL);
+
     struct table_engine *engine = &managed->tables;
     char why[WHY_BYTES];
     engine->before.count = 0;
@@ -131,6 +133,8 @@ static void index_update(struct managed *managed, const struct index *index, str
 static void table_update_indexes(struct managed *managed, const struct lockstep_table_spec *table,
                                  struct lockstep_bytes key, const struct decoded_row *row)
 {
+    lk_assert(row == NULL || row->table == table);
+
     struct managed_call *call = &managed->call;
     const bool is_scanned = own_writes_matter(managed, table);
     if (table->indexes[0] == NULL && !is_scanned) return;
