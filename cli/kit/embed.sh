@@ -8,6 +8,8 @@ shift
 for file; do
     folder=$(realpath "${file%/*}")
     printf '{"%s", "%s", %d, (const char *)(const unsigned char[]){\n' "${folder##*/}" "${file##*/}" "$(wc -c <"$file")"
+    # ccache may not know #embed, so the source has to change whenever the file does.
+    printf '/* checksum %s */\n' "$(cksum <"$file")"
     printf '#embed "%s" suffix(,)\n0}},\n' "$folder/${file##*/}"
 done
 echo '{0}};'
