@@ -24,6 +24,7 @@ REAL_TOOLS = (
     "awk",
     "bash",
     "cat",
+    "chmod",
     "cmp",
     "comm",
     "cp",
@@ -51,6 +52,7 @@ MESON = """echo "meson $*" >>calls
 seq 1000
 mkdir -p build/meson-logs
 [ "$1" != test ] || cat results >build/meson-logs/testlog-timed.json"""
+PYTHON = f'exec {sys.executable} -S "$@"'  # the helpers of ./dev need no installed packages, and start sooner without
 PASSED = {"name": "one", "result": "OK"}
 SKIPPED = {"name": "two", "result": "SKIP", "stdout": "seed 1\nskipped: this test needs root\n"}
 PATCH = "What: a bug\nBy: one\n--- a/tests/one.c\n+++ b/tests/one.c\n@@ -1 +1 @@\n-a < b\n+a <= b\n"
@@ -88,7 +90,7 @@ class FakeHost(unittest.TestCase):
         for table in self.tree.rglob("dependencies.txt"):
             for tool in re.findall(r"(?m) command +([\w.+-]+)$", table.read_text()):
                 self.fake_tool(tool, "")
-        self.fake_tool("python3", f'exec {sys.executable} "$@"')
+        self.fake_tool("python3", PYTHON)
         self.fake_tool("system-python", "")
         self.fake_tool("meson", MESON)
 
@@ -175,6 +177,18 @@ class Dev(FakeHost):
             [(f"t{n}", f"{n}000.5", f"{n}00.5") for n in range(7, 2, -1)],
         )
         self.assertRegex(output, r"(?m)^  total +[\d.]+ +[\d.]+$")
+
+    def test_every_run_leaves_a_figure_for_each_step_and_each_long_test(self):
+        results = [
+            {"name": name, "result": "OK", "stderr": f"processor seconds: {seconds} 0\n"}
+            for name, seconds in (("long", 9), ("brief", 0.1))
+        ]
+        output = self.dev("test", results=results)[1]
+
+        figures = json.loads((self.tree / "build/logs/times.json").read_text())["test"]
+        steps = set(re.findall(r"(?m)^ok +\S+  (.*)", output)) - {"build: tests"}
+        self.assertCountEqual(figures, {"total", "in no part", "build: long", "build: short tests", *steps})
+        self.assertEqual((self.tree / "tests/times.json").read_text(), "{}")
 
     def test_a_skipped_test_is_reported_with_its_reason(self):
         code, output = self.dev("test", results=[PASSED, SKIPPED])
@@ -437,9 +451,7 @@ class EquippedHost(FakeHost):
         for_each_build = "for b in build build/core/build build/asan build/tsan build/O2; do mkdir -p $b/meson-logs"
         results = f"{for_each_build}; cat results >$b/meson-logs/testlog-timed.json; done"
         self.fake_tool("meson", f'{record}; if [ "$1" = test ]; then {results}; else {for_each_build}; done; fi')
-        self.fake_tool(
-            "python3", f'case $* in *budget.py*) {record}; {results} ;; *) exec {sys.executable} "$@" ;; esac'
-        )
+        self.fake_tool("python3", f"case $* in *budget.py*) {record}; {results} ;; *) {PYTHON} ;; esac")
         (self.tree / "tests/fuzz_one.c").touch()
         (self.tree / "tests/mutants").mkdir()
         (self.tree / "tests/mutants/run.py").touch()
@@ -480,6 +492,18 @@ class PartsOfCi(EquippedHost):
         jobs = re.search(r"part: \[(.*)\]", workflow)[1].split(", ")
 
         self.assertEqual(set().union(*map(self.checks, jobs)), self.checks("all"))
+
+    def test_only_the_parts_of_ci_compile_through_ccache_and_they_also_work_without_it(self):
+        self.fake_tool("ninja", "command -v gcc >>calls")
+        self.fake_tool("ccache", f"echo {self.tree}/cache")
+        cached = f"{self.tree}/build/compilers/gcc"
+        self.assertIn(cached, self.checks("cost"))
+
+        self.dev("test", results=[PASSED])
+        self.assertNotIn(cached, self.calls())
+
+        (self.tree / "bin/ccache").unlink()
+        self.assertNotIn(cached, self.checks("cost"))
 
     def test_the_workflows_pin_each_action_by_its_commit(self):
         workflows = "".join(file.read_text() for file in DEV.parent.glob(".github/workflows/*.yml"))
@@ -757,6 +781,96 @@ class Budget(unittest.TestCase):
             self.finish(runner)
             self.assertFalse(pathlib.Path("/proc", (self.build / "started").read_text().strip()).exists())
             self.assertEqual(list(self.build.glob("tests/system/tmp/*")), [])
+
+
+def is_supported(compiler):
+    """Whether the compiler is installed, and recent enough for this project."""
+    return shutil.which(compiler) and int(subprocess.check_output([compiler, "-dumpversion"]).split(b".")[0]) >= 16
+
+
+class CachedCompiler(unittest.TestCase):
+    """tools/dev/cached-compiler, with the real ccache, meson and compilers."""
+
+    PROJECT = {
+        "meson.build": "project('p', 'c')\nexecutable('p', 'main.c', c_pch: 'pch/common.h', c_args: '--std=gnu23')",
+        "pch/common.h": '#include <stdio.h>\n#include "../word.h"\n',
+        "word.h": '#define WORD "one"\n',
+        "data": "a",
+        "main.c": 'const char data[] = {\n#embed "data"\n, 0};\nint main() { printf(WORD " %s " __FILE__, data); }\n',
+    }
+    SCRIPT = "set -e; for module in steps dependencies build; do source tools/dev/$module.sh; done; use_ccache"
+
+    def setUp(self):
+        if not shutil.which("ccache"):
+            print("notice: tools/dev/cached-compiler is not tested, because ccache is not installed")
+            self.skipTest("ccache is not installed")
+        self.root = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def clone(self, name):
+        tree = self.root / name
+        shutil.copytree(DEV.parent / "tools/dev", tree / "tools/dev")
+        (tree / "pch").mkdir()
+        for file, text in self.PROJECT.items():
+            (tree / file).write_text(text)
+        return tree
+
+    def shell(self, tree, commands):
+        """Return the last line of the output, and the number of hits in the cache."""
+        statistics = tree / "statistics"
+        statistics.write_text("")
+        environment = {
+            "PATH": re.sub(r"[^:]*/build/compilers:", "", os.environ["PATH"]),
+            "CCACHE_DIR": os.fspath(self.root / "cache"),
+            "CCACHE_STATSLOG": os.fspath(statistics),
+        }
+
+        done = subprocess.run(
+            ["bash", "-c", f"{self.SCRIPT}; {commands}"],
+            cwd=tree,
+            env=environment,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        return done.stdout.splitlines()[-1], statistics.read_text().count("direct_cache_hit")
+
+    def test_another_clone_reuses_a_unity_build_until_an_input_changes(self):
+        for compiler in filter(is_supported, ("gcc", "clang-22")):
+            with self.subTest(compiler):
+                build = "ninja -C build; build/p | sed 's| [.]/| |'"  # Clang begins the path with ./
+                setup = f"CC={compiler} meson setup -Dunity=on build; {build}"
+                first, second = self.clone(f"first-{compiler}"), self.clone(f"second-{compiler}")
+
+                self.assertEqual(self.shell(first, setup), ("one a ../main.c", 0))
+                shutil.rmtree(first)
+                self.assertEqual(self.shell(second, setup), ("one a ../main.c", 1))
+                self.assertNotIn(os.fsencode(first), (second / "build/p").read_bytes())
+
+                (second / "data").write_text("b")
+                self.assertEqual(self.shell(second, build), ("one b ../main.c", 0))
+
+                # Only the precompiled header includes this file.
+                (second / "word.h").write_text('#define WORD "two"\n')
+                self.assertEqual(self.shell(second, build), ("two b ../main.c", 0))
+
+    def test_another_temporary_directory_reuses_the_object_of_a_plugin(self):
+        def compile_in(tree, work, compiler, value=1):
+            """These are the arguments of sdk/build.sh."""
+            work = self.root / f"lockstep-build-{work}"
+            work.mkdir()
+            (work / "generated.h").write_text(f"int value = {value}; const char *file = __FILE__;")
+            (tree / "plugin.c").write_text("#include <generated.h>")
+
+            maps = f"-ffile-prefix-map=$PWD=. -ffile-prefix-map={work}=."
+            return self.shell(tree, f"{compiler} -g plugin.c -o {work}/1.o -c -I{work} {maps}; sha256sum <{work}/1.o")
+
+        first, second = self.clone("first"), self.clone("second")
+        uncached = compile_in(first, "aaaaaa", "CCACHE_DISABLE=1 cc")[0]
+
+        self.assertEqual(compile_in(first, "bbbbbb", "cc"), (uncached, 0))
+        self.assertEqual(compile_in(second, "cccccc", "cc"), (uncached, 1))
+        self.assertEqual(compile_in(second, "dddddd", "cc", value=2)[1], 0)
 
 
 class Timed(unittest.TestCase):

@@ -75,6 +75,9 @@ jobs:
       fail-fast: false
       matrix:
         part: [lint, system, asan, tsan, cost, unit]
+    env:
+      CCACHE_DIR: /var/cache/ccache
+      CCACHE_MAXSIZE: 300M
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev
@@ -84,6 +87,12 @@ jobs:
       - run: apt-get install -y -q --no-install-recommends bzip2 curl
       - *micromamba
       - run: tools/toolchain.sh
+      # A cache cannot be overwritten, so each commit saves its own, and starts from the latest one.
+      - uses: actions/cache@55cc8345863c7cc4c66a329aec7e433d2d1c52a9 # v6.1.0
+        with:
+          path: ${{ env.CCACHE_DIR }}
+          key: ccache-${{ matrix.part }}-${{ github.sha }}
+          restore-keys: ccache-${{ matrix.part }}-
       - run: ./dev test ${{ matrix.part }}
 
   long:

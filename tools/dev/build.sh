@@ -51,6 +51,25 @@ unity=(-Dunity=on -Dunity_size=16)
 quick=("${common[@]}" -Doptimization=1 -Dc_args=-g1 "${unity[@]}")
 optimised=("${common[@]}" -Doptimization=2 -Dc_args=-g1)
 
+# Sends the compilers of all later builds and tests through ccache; see tools/dev/cached-compiler. The commands of a
+# build do not change, so its directory still works without ccache.
+use_ccache() {
+    local name compiler cache size directory=$PWD/build/compilers
+    prefer "nothing is reused from earlier runs" ccache
+    cache=$(ccache --get-config cache_dir 2>/dev/null) && mkdir -p "$cache" || return 0
+    size=$(ccache --get-config max_size)
+
+    rm -rf "$directory"
+    mkdir -p "$directory"
+    for name in cc c++ gcc g++ clang-22 clang++-22; do
+        compiler=$(type -P "$name") || continue
+        printf '#!%s\nset -- %q %q %q %q "$@"\nsource %q\n' "$BASH" "$PWD" "$cache" "$size" "$compiler" \
+            "$PWD/tools/dev/cached-compiler" >"$directory/$name"
+        chmod +x "$directory/$name"
+    done
+    PATH=$directory:$PATH
+}
+
 # compile_quick enabled|disabled [TARGET...]: the first argument says whether the tests are built, too
 compile_quick() {
     configure build "$cc" "${quick[@]}" "-Dtests=$1" && ninja -C build -j "$processors" "${@:2}"

@@ -11,7 +11,8 @@ jobs=$((processors + 1))        # most tests compute, and a few wait
 system_jobs=$((processors * 3)) # system tests wait for two thirds of their time
 
 passed=0 failures=() skips=() unfinished=() notices=()
-parts=() # rows for tests/times.py: NAME=MILLISECONDS of CPU time
+parts=()             # rows for tests/times.py: NAME=MILLISECONDS of CPU time
+test_row_ms_min=2000 # the shorter tests of a step share one row
 
 # Sets children_ms to the CPU time of all ended children of this shell or subshell.
 read_children_ms() {
@@ -28,11 +29,19 @@ measured() {
     return "$status"
 }
 
-# counted_step NAME COMMAND...: a step that counts as one pass or failure, with the CPU time that `measured` has left
+# add_part NAME [MILLISECONDS]: adds a row for the CPU time that `measured` has left, minus what has rows of its own
+add_part() {
+    [ -s "$log.ms" ] || return 0
+    local ms=$(($(<"$log.ms") - ${2:-0}))
+    parts+=("$1=$((ms > 0 ? ms : 0))")
+    rm "$log.ms"
+}
+
+# counted_step NAME COMMAND...: a step that counts as one pass or failure
 counted_step() {
     local status=0
     step "$@" || status=1
-    if [ -s "$log.ms" ]; then parts+=("$1=$(<"$log.ms")") && rm "$log.ms"; fi
+    add_part "$1"
     if [ "$status" = 0 ]; then passed=$((passed + 1)); else failures+=("$1"); fi
     return "$status"
 }
@@ -80,7 +89,7 @@ check_with() {
 # suites DIRECTORY JOBS [OPTION...]: runs and counts meson's tests, and shows the end of each failure's output
 suites() {
     local directory=$1 jobs=$2 results=$1/meson-logs/testlog-timed.json
-    local status=0 failed_before=${#failures[@]} result name ms reason
+    local status=0 failed_before=${#failures[@]} listed_ms=0 result name ms reason
     local -x LOCKSTEP_TIMEOUT_MULTIPLIER=$timeout_multiplier
     shift 2
 
@@ -92,11 +101,15 @@ suites() {
     fi
 
     : >"$results"
-    logged "$directory: $title" "${before_tests[@]}" "${runner[@]}" --setup "$setup" "$@" || status=$?
+    logged "$directory: $title" measured "${before_tests[@]}" "${runner[@]}" --setup "$setup" "$@" || status=$?
     if [ ${#budget[@]} -gt 0 ]; then say "$(tail -n 1 "$log")"; fi
 
     while IFS=$'\t' read -r result name ms reason; do
-        parts+=("$directory: $name=$ms")
+        if [ "$ms" -ge "$test_row_ms_min" ]; then
+            parts+=("$directory: $name=$ms")
+            listed_ms=$((listed_ms + ms))
+        fi
+
         case $result in
         OK)
             passed=$((passed + 1))
@@ -108,6 +121,7 @@ suites() {
         *) failures+=("$directory: $name${reason:+: $reason}") ;;
         esac
     done < <(python3 tests/results.py "$results")
+    add_part "$directory: short $title" "$listed_ms"
 
     if [ ! -s "$results" ] || { [ "$status" -ne 0 ] && [ ${#failures[@]} -eq "$failed_before" ]; }; then
         failures+=("$directory: meson test $*")

@@ -118,7 +118,8 @@ install_rows() {
     mapfile -t packages < <(installable <<<"$1")
     [ ${#packages[@]} -gt 0 ] || return 0
     say "installing ${packages[*]}" | fold -s -w 100
-    step "install packages" apt_install "${packages[@]}" || true
+    step "install packages" measured apt_install "${packages[@]}" || true
+    add_part "install packages"
 }
 
 # names: reads rows of `missing`, and prints their packages on one line

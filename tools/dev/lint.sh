@@ -78,7 +78,7 @@ javascript_files() { script_files && sources '*.html'; }
 
 shell_files() {
     sources '*.sh'
-    printf '%s\n' dev .ci/run tests/timed tools/dist/debian/lockstep.{postinst,prerm,postrm}
+    printf '%s\n' dev .ci/run tests/timed tools/dev/cached-compiler tools/dist/debian/lockstep.{postinst,prerm,postrm}
 }
 
 # by_mode CHECK_OPTION WRITE_OPTION: prints the formatter's option for $format_mode
@@ -140,8 +140,8 @@ lint_go() {
 
 format_shell() { shell_files | on_files "$conda_bin/shfmt" --indent 4 "$(by_mode --diff --write)"; }
 
-# The files of tools/dev share their variables, so they are checked together, through ./dev.
-lint_shell() { shell_files | grep -v ^tools/dev/ | on_files shellcheck --external-sources --check-sourced; }
+# The modules in tools/dev share their variables, so they are checked together, through ./dev.
+lint_shell() { shell_files | grep -v '^tools/dev/.*\.sh$' | on_files shellcheck --external-sources --check-sourced; }
 
 format_proto() {
     local options=(--write)

@@ -21,13 +21,16 @@ test_quick() {
 npm_options=()
 system_test_preparations=() # functions of the extensions, which download what their tests need
 
+# Without CC and CXX, meson would call ccache itself, with settings that make every miss more expensive.
+compile_other_levels() { CC=${CC:-cc} CXX=${CXX:-c++} system_python -m harness.programs; }
+
 # test_system [OPTION...]: the options choose the tests
 test_system() {
     local preparation
     check "npm packages of the system tests" system_python -m harness.node "${npm_options[@]}"
     check "Prometheus: Debian's package, unpacked" system_python -m harness.prometheus
     for preparation in "${system_test_preparations[@]}"; do "$preparation"; done
-    check "the next format level, for the upgrade tests" system_python -m harness.programs
+    check "other format levels, for the upgrade tests" compile_other_levels
     suites build "$system_jobs" "$@"
 }
 
@@ -107,6 +110,7 @@ test_parts() {
     local part is_built packages=()
     for part; do read -ra packages <<<"${packages[*]} ${part_packages[$part]}"; done
     ensure "${packages[@]}"
+    use_ccache
 
     start_build_for "$1"
     for part; do
