@@ -7,7 +7,7 @@
  * search.c     looks for a new leader while the leader is silent
  * members.c    follows changes of membership
  * session.c    sessions, and the numbers of commands
- * request.c    starts proposals, queries and raw calls
+ * request.c    starts proposals, queries, status requests and raw calls
  * operation.c  a request with one answer: its states, its start and its end
  * attempt.c    sends the waiting operations
  * answer.c     the end of an attempt: a result, a retry or a deferred reply

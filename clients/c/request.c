@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* request.c - starts the operation for a proposal, a query or a raw call, on the client of the responsible shard.
- * Thread: the owner's. */
+/* request.c - starts the operation for a proposal, a query, a status request or a raw call. A proposal or a query
+ * goes to the client of the responsible shard. Thread: the owner's. */
 #include <string.h>
 
 #include "base/assert.h"
@@ -168,5 +168,17 @@ int client_request(struct lockstep_client *client, const struct method_request *
     operation->ret_key_window_ms = request->ret_key_window_ms;
     operation->leaves_reply = request->leaves_reply;
     operation->deadline_ns_max = operation->started_ns + request->deadline_ms_max * CLIENT_MS_NS;
+    return 0;
+}
+
+int lockstep_status(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
+                    void *context)
+{
+    struct operation *operation;
+    int rc = operation_start(client, RPC_LOCATE, 0, deadline_ms, false, &operation);
+    if (rc != 0) return rc;
+
+    operation->callback.status = callback;
+    operation->context = context;
     return 0;
 }

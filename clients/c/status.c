@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* status.c - lockstep_status(), which makes the RPC Locate. Thread: the owner's.
+/* status.c - decodes the response of the RPC Locate. Thread: the owner's.
  * The server's data is input: texts and lists are truncated to the size of their fields. */
 #include <stdio.h>
 
@@ -41,16 +41,4 @@ bool status_read(struct slice bytes, struct lockstep_status *ret)
         COPY_TEXT(member->role, listed.role);
     }
     return true;
-}
-
-int lockstep_status(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
-                    void *context)
-{
-    struct operation *operation;
-    int rc = operation_start(client, RPC_LOCATE, 0, deadline_ms, false, &operation);
-    if (rc != 0) return rc;
-
-    operation->callback.status = callback;
-    operation->context = context;
-    return 0;
 }
