@@ -69,7 +69,7 @@ enum help_group {
     HELP_GROUP_BACKUP,
     HELP_GROUP_TROUBLESHOOT,
     HELP_GROUP_OTHER,
-    HELP_GROUP_ENTITIES,
+    HELP_GROUP_ENTITIES, /* this group and the later ones are those of extensions */
     HELP_GROUP_SQL,
     HELP_GROUP_ETCD,
     HELP_GROUP_END,
@@ -96,6 +96,9 @@ struct command {
     const struct cli_flag *flags; /* NULL = none */
     int variant;                  /* tells apart the commands that share a `run` */
     int (*run)(struct cli *cli);  /* returns the exit code */
+
+    /* The tail of `flags` that applies only to entities, and that help shows apart. NULL = none. */
+    const struct cli_flag *entity_flags;
 
     /* With -o json, this replaces both forms of an error: the text and the Error message. NULL = print those. */
     void (*fail_json)(const char *what, const char *why, const char *advice);

@@ -14,6 +14,10 @@
 
 enum { COMMAND_TEXT_COLUMN = 20, FLAG_TEXT_COLUMN = 26 };
 
+#define EXTENSION_TITLE "Extension: "
+
+const char help_entity_flags_title[] = "Flags for entities:";
+
 const char help_kv[] =
     "kv, the default state machine, maps keys of 1 to 1,024 bytes to values of up to 1 MiB, and "
     "keeps the keys in order. Send its commands with 'lockstep propose':\n"
@@ -80,9 +84,9 @@ const char *help_group_title(enum help_group group)
         [HELP_GROUP_BACKUP] = "Back up and recover",
         [HELP_GROUP_TROUBLESHOOT] = "Troubleshoot and measure",
         [HELP_GROUP_OTHER] = "Other commands",
-        [HELP_GROUP_ENTITIES] = "Extension: entities and shards",
-        [HELP_GROUP_SQL] = "Extension: SQL",
-        [HELP_GROUP_ETCD] = "Extension: etcd API",
+        [HELP_GROUP_ENTITIES] = EXTENSION_TITLE "entities and shards",
+        [HELP_GROUP_SQL] = EXTENSION_TITLE "SQL",
+        [HELP_GROUP_ETCD] = EXTENSION_TITLE "etcd API",
     };
     static_assert(sizeof titles / sizeof titles[0] == HELP_GROUP_END, "each group has a title");
     return titles[group];
@@ -135,14 +139,32 @@ const struct cli_flag *help_flags(const struct command *command)
     return flags;
 }
 
-static void print_flags(const struct cli_flag *flags)
+static void help_print_flag(const struct cli_flag *flag)
 {
-    for (; flags->name != NULL; flags++) {
-        char left[64];
-        snprintf(left, sizeof left, "  --%s%s%s", flags->name, flags->value != NULL ? " " : "",
-                 flags->value != NULL ? flags->value : "");
-        prose_print_beside(left, FLAG_TEXT_COLUMN, flags->text);
-    }
+    char left[64];
+    snprintf(left, sizeof left, "  --%s%s%s", flag->name, flag->value != NULL ? " " : "",
+             flag->value != NULL ? flag->value : "");
+    prose_print_beside(left, FLAG_TEXT_COLUMN, flag->text);
+}
+
+static bool help_is_entity_flag(const struct command *command, const char *name)
+{
+    for (const struct cli_flag *flag = command->entity_flags; flag != NULL && flag->name != NULL; flag++)
+        if (strcmp(flag->name, name) == 0) return true;
+    return false;
+}
+
+static void print_flags(const struct command *command)
+{
+    for (const struct cli_flag *flag = help_flags(command); flag->name != NULL; flag++)
+        if (!help_is_entity_flag(command, flag->name)) help_print_flag(flag);
+    if (command->overrides)
+        prose_print_beside("  --TABLE.KEY VALUE", FLAG_TEXT_COLUMN,
+                           "a setting that overrides the file, such as --limits.ring 32MiB");
+
+    if (command->entity_flags == NULL) return;
+    printf("\n%s\n", help_entity_flags_title);
+    for (const struct cli_flag *flag = command->entity_flags; flag->name != NULL; flag++) help_print_flag(flag);
 }
 
 static void command_json(const struct command *command)
@@ -162,20 +184,54 @@ static void print_command(const struct command *command)
     prose_print_beside(left, COMMAND_TEXT_COLUMN, command->text);
 }
 
+/* Whether one of the commands in [first, end) has this first word. */
+static bool help_has_noun(const struct command *const *first, const struct command *const *end, struct slice noun)
+{
+    for (const struct command *const *at = first; at < end; at++) {
+        struct slice name = slice_of((*at)->name);
+        if (slice_equals(slice_split(&name, ' '), noun)) return true;
+    }
+    return false;
+}
+
+/* Print the extensions' names, and their commands in one line. `all` is sorted by group, and those of extensions begin
+ * at `first`. A noun that the core does not use, such as "shard", is printed once for all its commands. */
+static void help_print_extensions(const struct command *const *all, const struct command *const *first)
+{
+    char titles[256] = "", names[256] = "";
+
+    for (const struct command *const *at = first; *at != NULL; at++) {
+        if (at == first || at[-1]->group != (*at)->group)
+            text_append(titles, sizeof titles, ", %s", help_group_title((*at)->group) + strlen(EXTENSION_TITLE));
+
+        struct slice name = slice_of((*at)->name);
+        const struct slice noun = slice_split(&name, ' ');
+        if (help_has_noun(all, first, noun))
+            text_append(names, sizeof names, ", %s", (*at)->name);
+        else if (!help_has_noun(first, at, noun))
+            text_append(names, sizeof names, ", %.*s", SLICE_SHOWN(noun));
+    }
+
+    printf("\nExtensions: %s\n", titles + strlen(", "));
+    prose_print_beside("", 2, names + strlen(", "));
+}
+
 static void help_all(void)
 {
     printf("lockstep keeps a deterministic state machine running, in step, on 3 or 5 nodes.\n"
            "\n"
            "usage: lockstep COMMAND [FLAGS] [ARGUMENTS]\n");
 
-    /* A title is printed with its first command, so a build without an extension shows no empty group. */
+    const struct command *const *all = help_commands_by_group();
+    const struct command *const *at = all;
     enum help_group group = HELP_GROUP_END;
-    for (const struct command *const *at = help_commands_by_group(); *at != NULL; at++) {
+    for (; *at != NULL && (*at)->group < HELP_GROUP_ENTITIES; at++) {
         if ((*at)->is_helper) continue;
         if ((*at)->group != group) printf("\n%s\n", help_group_title((*at)->group));
         group = (*at)->group;
         print_command(*at);
     }
+    if (*at != NULL) help_print_extensions(all, at);
 
     printf("\n"
            "To try a cluster on this host: lockstep local\n"
@@ -204,10 +260,7 @@ void cli_help(const struct cli *cli, const struct command *command)
     printf("\nusage: lockstep %s [FLAGS]%s%s\n", command->name, command->words != NULL ? " " : "",
            command->words != NULL ? command->words : "");
 
-    print_flags(help_flags(command));
-    if (command->overrides)
-        prose_print_beside("  --TABLE.KEY VALUE", FLAG_TEXT_COLUMN,
-                           "a setting that overrides the file, such as --limits.ring 32MiB");
+    print_flags(command);
     prose_print(command->details);
 }
 

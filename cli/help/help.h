@@ -19,6 +19,9 @@ const char *help_group_title(enum help_group group);
 /* All flags of a command: its own, then the common flags. The list is valid until the next call. */
 const struct cli_flag *help_flags(const struct command *command);
 
+/* The heading of a command's entity_flags. */
+extern const char help_entity_flags_title[];
+
 /* The commands and queries of kv, as paragraphs (prose.h). */
 extern const char help_kv[];
 

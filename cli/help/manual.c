@@ -70,9 +70,10 @@ static void roff_begin(const char *title, const char *summary)
 
 /* --- lockstep(1) --- */
 
-static void manual_flags(const struct cli_flag *flags)
+/* Print the flags before `end`. NULL = print all. */
+static void manual_flags(const struct cli_flag *flags, const struct cli_flag *end)
 {
-    for (; flags != NULL && flags->name != NULL; flags++) {
+    for (; flags != end && flags->name != NULL; flags++) {
         if (flags->text == NULL) continue; /* the flag's extension is missing */
 
         char name[64];
@@ -88,12 +89,16 @@ static void manual_command(const struct command *command)
     roff_put(".SS ", usage);
     roff_put("", command->text);
 
-    manual_flags(command->flags);
+    manual_flags(command->flags, command->entity_flags);
     if (command->overrides)
         roff_item("--TABLE.KEY", "VALUE", "a setting that overrides the file; see lockstep.toml(5)");
     if (command->timeout != NULL) {
         roff_item("--timeout", "TIME", "the default is");
         roff_put("", command->timeout);
+    }
+    if (command->entity_flags != NULL) {
+        roff_paragraphs(help_entity_flags_title);
+        manual_flags(command->entity_flags, NULL);
     }
     roff_paragraphs(command->details);
 }
@@ -143,7 +148,7 @@ void manual_print_program(void)
                  "An error has two lines on standard error: what went wrong, and what to do.");
     roff_section("OPTIONS", "Flags come after the command; -- ends them. Every command takes --help and --output. "
                             "The commands that talk to a cluster take all of these:");
-    manual_flags(help_flags(&(struct command){.talks = true}));
+    manual_flags(help_flags(&(struct command){.talks = true}), NULL);
 
     manual_commands();
     roff_section("THE MACHINE KV", help_kv);

@@ -12,10 +12,8 @@
 #include "cli/common/prose.h"
 #include "statemachine/records/key_text.h"
 
-enum { PHASE, STOPPED, BY, EQUAL, FROM, BELOW, REVERSE, COUNT, EXPORT, OUT, TYPES };
+enum { BY, EQUAL, FROM, BELOW, REVERSE, COUNT, EXPORT, OUT, PHASE, STOPPED, TYPES };
 static const struct cli_flag flags[] = {
-    [PHASE] = {"phase", "NAME", "only entities in this phase"},
-    [STOPPED] = {"stopped", NULL, "only entities that were stopped after a fault"},
     [BY] = {"by", "FIELD", "sort by this index of a table, or by an entity's indexed field or key"},
     [EQUAL] = {"equal", "VALUE", "only where the --by key or field equals VALUE"},
     [FROM] = {"from", "VALUE", "only where the --by key or field is at least VALUE"},
@@ -24,7 +22,9 @@ static const struct cli_flag flags[] = {
     [COUNT] = {"count", "N", "list at most N rows or entities"},
     [EXPORT] = {"export", NULL, "print a table as it is at one log position, as JSON Lines"},
     [OUT] = {"out", "DIR", "export all tables to this new directory, as flat files for SQL engines"},
-    [TYPES] = {"types", NULL, "list the types instead, with their phases and entity counts"},
+    [PHASE] = {"phase", "NAME", "only entities in this phase"},
+    [STOPPED] = {"stopped", NULL, "only entities that were stopped after a fault"},
+    [TYPES] = {"types", NULL, "list the entity types instead, with their phases and counts"},
     {NULL, NULL, NULL},
 };
 
@@ -268,7 +268,7 @@ static int list_command_run(struct cli *cli)
                         "'%.60s' is not a valid name", values[PHASE]);
 
     bool selects = cli->word_count > 0;
-    for (int flag = PHASE; flag < TYPES; flag++) selects |= values[flag] != NULL;
+    for (int flag = 0; flag < TYPES; flag++) selects |= values[flag] != NULL;
     if (values[TYPES] != NULL && selects)
         return cli_fail(cli, EXIT_USAGE, "--types", "omit the other arguments", "it always counts all entities");
     if (values[OUT] != NULL && values[EXPORT] == NULL)
@@ -293,17 +293,18 @@ const struct command command_list = {
                "  lockstep list --export --out tables\n"
                "The key of a table's index is a number, a text, or a JSON array of those. --equal may give only its "
                "first parts.\n"
+               "An export shows one log position while commands continue, or else fails. Any other list is not a "
+               "snapshot. However, a row or entity appears exactly once if it matches for the whole "
+               "listing and its --by field does not change.\n"
                "For entities, prints one line per matching entity.\n"
                "  lockstep list order --phase paid\n"
                "  lockstep list line/42/\n"
                "  lockstep list order --by customer --equal 7\n"
                "  lockstep list order --by cents --from 1000 --below 5000 --reverse --count 10\n"
                "Sorting and ranges require an index, which you declare in .indexes of the type's behaviour. Without "
-               "a suitable index, the command scans all entities in arbitrary order.\n"
-               "An export shows one log position while commands continue, or else fails. Any other list is not a "
-               "snapshot. However, a row or entity appears exactly once if it matches for the whole "
-               "listing and its --by field does not change.\n",
+               "a suitable index, the command scans all entities in arbitrary order.\n",
     .talks = true,
     .flags = flags,
+    .entity_flags = &flags[PHASE],
     .run = list_command_run,
 };

@@ -111,29 +111,47 @@ class Program(unittest.TestCase):
 
     def test_help_and_the_manual_group_the_commands_with_the_common_ones_first_and_the_extensions_last(self):
         groups = dict(re.findall(r"(?m)^(\S.*)\n((?:  .*\n)+)", run("help")[1]))
-        titles = list(groups)
-        self.assertEqual(titles[0], "Common commands")
-        self.assertEqual(
-            re.findall(r"(?m)^  (\w+)", groups[titles[0]]), ["local", "status", "call", "propose", "query"]
-        )
-        self.assertEqual(titles, sorted(titles, key=lambda title: title.startswith("Extension: ")))
+        core = [title for title in groups if not title.startswith("Extensions: ")]
+        self.assertEqual(core[0], "Common commands")
+        self.assertEqual(re.findall(r"(?m)^  (\w+)", groups[core[0]]), ["local", "status", "call", "propose", "query"])
 
         commands = [json.loads(line) for line in run("help", "-o", "json")[1].splitlines()]
-        self.assertEqual([title for title, _ in itertools.groupby(command["group"] for command in commands)], titles)
+        titles = [title for title, _ in itertools.groupby(command["group"] for command in commands)]
+        self.assertEqual(titles, core + [title for title in titles if title.startswith("Extension: ")])
         for command in commands:
-            if command["name"] not in ("shard relay", "complete"):  # only other programs run them
+            if command["group"] in core and command["name"] != "complete":  # only shells run it
                 self.assertRegex(groups[command["group"]], rf"(?m)^  {command['name']}\s+\w")
 
         sections = re.findall(r"(?m)^\.SH (.*)\n\.SS ", run("help", "--man")[1])
         self.assertEqual(sections, [title.upper() for title in titles])
 
-    def test_help_has_a_group_for_exactly_the_extensions_that_are_present(self):
-        titles = {"entities": "entities and shards", "sql": "SQL", "etcd": "etcd API"}
-        present = [title for name, title in titles.items() if (settings.SOURCE / "extensions" / name).exists()]
+    def test_help_has_one_line_for_the_commands_of_the_extensions_that_are_present(self):
+        extensions = {
+            "entities": ("entities and shards", ["ask", "state limits", "machine schema", "shard"]),
+            "sql": ("SQL", ["import", "export"]),
+            "etcd": ("etcd API", ["import", "export"]),
+        }
+        present = [row for name, row in extensions.items() if (settings.SOURCE / "extensions" / name).exists()]
+        titles = ", ".join(title for title, _ in present)
+        names = list(dict.fromkeys(name for _, commands in present for name in commands))
 
         overview = run("help")[1]
-        self.assertEqual(re.findall(r"(?m)^Extension: (.*)", overview), present)
-        self.assertRegex(overview, r"(?m)^  ask +send a message")
+        expected = [f"Extensions: {titles}\n  {', '.join(names)}\n"] if present else []
+        self.assertEqual(re.findall(r"(?m)^Extension.*\n(?:  .*\n)*", overview), expected)
+        self.assertRegex(overview, r"(?m)^  ask\b")  # without entities, it is among the other commands
+        for name in names:
+            self.assertEqual(run("help", *name.split())[0], 0, name)
+
+    def test_help_and_the_manual_show_the_flags_for_entities_apart(self):
+        general, entities = run("help", "list")[1].split("\nFlags for entities:\n")
+        self.assertEqual(re.findall(r"(?m)^  --([\w-]+)", entities), ["phase", "stopped", "types"])
+
+        flags = [flag["name"] for flag in json.loads(run("help", "list", "-o", "json")[1])["flags"]]
+        self.assertCountEqual(re.findall(r"(?m)^  --([\w-]+)", general + entities), flags)
+
+        section = run("help", "--man")[1].split(".SS lockstep list ")[1].split(".SS ")[0]
+        entities = section.replace("\\-", "-").split("\nFlags for entities:\n")[1]
+        self.assertEqual(re.findall(r"(?m)^\.TP\n.*?--([\w-]+)", entities), ["phase", "stopped", "types"])
 
     def test_the_last_output_flag_counts(self):
         self.assertEqual(run("version", "-o", "json", "-o", "table"), run("version"))
