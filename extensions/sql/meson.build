@@ -3,9 +3,20 @@ assert('common' in extensions, 'extensions/sql needs extensions/common')
 subdir('include')
 
 # The runtime intercepts calls between SQLite's object files (runtime/wrappers.c), so it needs a version whose
-# signatures are known, and not the amalgamation.
-dep_sqlite = dependency('sqlite3', version: ['>=3.40', '<3.47'], method: 'pkg-config', required: sql_option)
+# signatures are known, and not the amalgamation. The linker would not notice a signature that has changed.
+dep_sqlite = dependency('sqlite3', method: 'pkg-config', required: sql_option)
 has_sql = dep_sqlite.found()
+if has_sql
+  sqlite_version = dep_sqlite.version()
+  has_sql = sql_option.require(
+    sqlite_version.version_compare('>=3.40') and sqlite_version.version_compare('<3.47'),
+    error_message: ' '.join(
+      f'SQL needs SQLite 3.40 to 3.46, as in Debian 12 and 13, but this is @sqlite_version@.',
+      'lockstep intercepts internal functions of SQLite to limit the work of each statement,',
+      'and knows their signatures only for those versions. To build without SQL, set -Dsql=disabled',
+    ),
+  ).allowed()
+endif
 if has_sql
   sqlite_archive = dep_sqlite.get_variable('libdir') / 'libsqlite3.a'
   has_sql = sql_option.require(

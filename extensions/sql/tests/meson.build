@@ -14,6 +14,7 @@ sql_runtime_tests = get_option('b_sanitize') == 'none' ? ['Runtime'] : [
 extension_tests += {
   'directory': meson.current_source_dir(),
   'system': {
+    'sql_build': ['sql_build'],
     'sql_cluster': ['sql', 'InACluster'],
     'sql_data': ['sql_data', 'LargeIndexes', 'Listing'],
     'sql_guide': ['sql', 'Guide', 'Projects'],
