@@ -141,6 +141,7 @@ private:
         } else if constexpr (std::is_enum_v<Part>) {
             return encode(to, static_cast<std::underlying_type_t<Part>>(part));
         } else if constexpr (std::integral<Part>) {
+            /* NOLINTNEXTLINE(bugprone-signed-char-misuse): an int8_t is a number, and must keep its sign */
             const auto bits = static_cast<uint64_t>(part);
             return lockstep_key_encode_number(to, std::is_signed_v<Part> && static_cast<int64_t>(bits) < 0, bits);
         } else {

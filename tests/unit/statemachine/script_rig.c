@@ -41,7 +41,7 @@ static int script_run(struct lockstep_state *state, const char *script)
         char verb[16] = "", first[32] = "", second[32] = "";
         (void)sscanf(at, " %15[a-z]%*[ ]%31[^ ,]%*[ ]%31[^,]", verb, first, second);
         struct lockstep_bytes a = script_word(state, first), b = script_word(state, second);
-        int number = atoi(first);
+        int number = (int)strtol(first, NULL, 10);
 #define STEP(name) if (strcmp(verb, name) == 0)
         STEP("put") lockstep_put(state, a, b);
         STEP("delete")(void) lockstep_delete(state, a);

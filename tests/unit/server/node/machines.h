@@ -5,6 +5,7 @@
 
 #include <string.h>
 
+#include "base/text.h"
 #include "tests/unit/server/node/nodes.h"
 
 #define MINUTE      (60 * SECOND)
@@ -40,7 +41,7 @@ static inline const char *warnings_of(unsigned i)
     struct node_status status = status_of(cluster, i);
     static char text[sizeof status.warnings + 1];
     text[0] = 0;
-    for (unsigned k = 0; k < status.warning_count; k++) strcat(strcat(text, status.warnings[k]), "\n");
+    for (unsigned k = 0; k < status.warning_count; k++) text_append(text, sizeof text, "%s\n", status.warnings[k]);
     return text;
 }
 
