@@ -8,7 +8,7 @@ set -eu
 file=$1
 
 case $file in
-*.c | *.h) flags=(-xc -std=gnu23 -fms-extensions) ;;
+*.c | *.h) flags=(-xc -std=gnu23 -fms-extensions -Wno-microsoft-anon-tag) ;;
 *) flags=(-xc++ -std=gnu++23) ;;
 esac
 
@@ -42,8 +42,11 @@ fi
 # The analyser follows fewer paths through each function than by default, because they take most of the time.
 flags+=(-Xclang -analyzer-config -Xclang max-nodes=25000)
 
+# The analyser does not know the builtin behind C23's va_start(), and would take every va_list for uninitialised.
+flags+=(-D__builtin_c23_va_start=__builtin_va_start)
+
 # Otherwise clang prints how many warnings it has found in other files, although they do not count.
 flags+=(-fno-caret-diagnostics)
 
 # Every version has other checks. This one is in Debian 12 and 13.
-clang-tidy-19 --quiet "$file" -- "${flags[@]}"
+clang-tidy-22 --quiet "$file" -- "${flags[@]}"
