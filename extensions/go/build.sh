@@ -35,12 +35,12 @@ find_go_package() {
 check_go_tools() {
     if uses proto; then need protobuf-compiler protoc --version; fi
 
-    advice='install Go 1.24 or later from https://go.dev/dl/, and add it to PATH'
+    advice='install Go 1.26 or later from https://go.dev/dl/, and add it to PATH'
     command -v go >/dev/null || refuse "the command go is missing; $advice"
 
     version=$(in_go_package go env GOVERSION)
     case $version in
-    '' | go1.1[0-9]* | go1.2[0-3]*) refuse "${version:-this Go} is too old; $advice" ;;
+    '' | go1.1[0-9]* | go1.2[0-5]*) refuse "${version:-this Go} is too old; $advice" ;;
     esac
 }
 
@@ -169,7 +169,7 @@ build_go() {
     check_tools
     find_go_module
 
-    # binutils 2.40 finds no lines in the DWARF 5 of Go 1.25 and later. Earlier versions reject this setting.
+    # binutils 2.40 finds no lines in Go's DWARF 5. A later Go may no longer know this setting.
     experiments=${GOEXPERIMENT:+$GOEXPERIMENT,}nodwarf5
     if in_go_package env GOEXPERIMENT="$experiments" go tool compile -V >/dev/null 2>&1; then
         export GOEXPERIMENT="$experiments"

@@ -57,9 +57,11 @@ class WithoutGo(Project):
         self.assertIn("exclude each other", self.shell("lockstep machine new other --go --cpp", 2))
 
         old_go = pathlib.Path(self.directory, "go")
-        old_go.write_text("#!/bin/sh\necho go1.19.8\n")
+        old_go.write_text("#!/bin/sh\necho go1.25.3\n")
         old_go.chmod(0o755)
-        self.assertIn("go1.19.8 is too old", self.shell(BUILD, 2, PATH=f"{self.directory}:/usr/bin:/bin"))
+        self.assertIn(
+            "go1.25.3 is too old; install Go 1.26", self.shell(BUILD, 2, PATH=f"{self.directory}:/usr/bin:/bin")
+        )
 
         (self.root / "more.c").touch()
         self.assertIn("more.c cannot be combined with Go", self.shell(f"{BUILD} more.c", 2))

@@ -35,7 +35,7 @@ BUILD_SECONDS = settings.timeout(300)  # the first build compiles the standard l
 
 GO_MOD = """module {name}
 
-go 1.24
+go 1.26.0
 
 require lockstep v0.0.0
 
