@@ -8,7 +8,7 @@ fuzz_targets = {
   'peer_header': [dep_transport],
   'http': [dep_http],
   'http_calls': [dep_json_rig],
-  'ring': [dep_proto],
+  'ring': [dep_shared_ring],
   'grpc': [dep_proto],
   'tls': [dep_certificates],
   'pb': [dep_statemachine],
