@@ -6,7 +6,12 @@ dump_log = executable('dump_log', 'dump_log.c', dependencies: dep_storage)
 in_flight = executable('in_flight', 'in_flight.c', dependencies: dep_cli)
 keyed_load = executable('keyed_load', 'keyed_load.c', dependencies: dep_client)
 propose_lines = executable('propose_lines', 'propose_lines.c', dependencies: dep_client)
-call_lines = executable('call_lines', 'call_lines.c', dependencies: dep_client, link_args: '-Wl,--wrap=grpc_client_start')
+call_lines = executable(
+  'call_lines',
+  'call_lines.c',
+  dependencies: dep_client,
+  link_args: '-Wl,--wrap=grpc_client_start',
+)
 bad_disk = shared_module('bad_disk', 'bad_disk.c', name_prefix: '')
 large_pages = shared_module('large_pages', 'large_pages.c', name_prefix: '')
 wrong_clock = shared_module('wrong_clock', 'wrong_clock.c', name_prefix: '')
