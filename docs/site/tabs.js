@@ -9,14 +9,18 @@ const labels = document.querySelectorAll('.tabbed-labels > label');
 /** @param {string | null} language */
 function selectLanguage(language) {
   for (const label of labels) {
-    if (label.textContent === language && label.control instanceof HTMLInputElement) {
-      label.control.checked = true;
+    const input = label.control;
+    if (label.textContent === language && input instanceof HTMLInputElement && !input.checked) {
+      input.checked = true;
+      input.dispatchEvent(new Event('change')); // the theme then moves the underline
     }
   }
 }
 
 for (const label of labels) {
-  label.control?.addEventListener('change', () => {
+  label.control?.addEventListener('change', (event) => {
+    if (!event.isTrusted) return; // from selectLanguage()
+
     // Examples further up change their height, so keep this one where it is on the screen.
     const top = label.getBoundingClientRect().top;
     selectLanguage(label.textContent);
@@ -26,4 +30,5 @@ for (const label of labels) {
   });
 }
 
-selectLanguage(localStorage.getItem(STORAGE_KEY));
+// The theme begins to listen at this event.
+document.addEventListener('DOMContentLoaded', () => selectLanguage(localStorage.getItem(STORAGE_KEY)));
