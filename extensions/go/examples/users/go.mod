@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 module example.com/users
 
-go 1.24
+go 1.26.0
 
 require lockstep v0.0.0
 
