@@ -13,8 +13,8 @@ namespace {
 using namespace users::v1;
 using lockstep::Index, lockstep::Key, lockstep::State, lockstep::Table;
 
-constexpr Index<User> kByEmail(
-    "email", [](const User &user) { return Key(user.email()); }, lockstep::kUnique);
+constexpr auto kEmailOf = [](const User &user) { return Key(user.email()); };
+constexpr Index<User> kByEmail("email", kEmailOf, lockstep::kUnique);
 constexpr Index<User> kByTeam("team", [](const User &user) { return Key(user.team(), user.age()); });
 constexpr Table<User> kUsers("user", kByEmail, kByTeam);
 
