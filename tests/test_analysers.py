@@ -53,7 +53,7 @@ class Analysers(unittest.TestCase):
             "base/new.h": SIZE_OF_A_CONSTANT,
             "tests/test_new.cpp": DOUBLE_DELETE,
         }
-        expected = {"new.c": "after it is freed", "new.h": "sizeof", "test_new.cpp": "free released memory"}
+        expected = {"new.c": "after it is released", "new.h": "sizeof", "test_new.cpp": "already released memory"}
         self.check_findings("analyse_c", files, ["base/old.c", "base/old.h"], expected)
 
     def test_mypy_checks_new_sources_and_requires_annotations(self):
