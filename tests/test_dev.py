@@ -854,8 +854,18 @@ class CachedCompiler(unittest.TestCase):
                 (second / "word.h").write_text('#define WORD "two"\n')
                 self.assertEqual(self.shell(second, build), ("two b ../main.c", 0))
 
+    def test_a_new_header_that_hides_another_is_compiled(self):
+        build = "CC=cc meson setup build; ninja -C build; build/p"
+        for name, hiding in (("first", False), ("second", True)):
+            tree = self.clone(name)
+            (tree / "meson.build").write_text("project('p', 'c')\nexecutable('p', 'pch/main.c')")
+            (tree / "pch/main.c").write_text('#include <stdio.h>\n#include "word.h"\nint main() { puts(WORD); }')
+            if hiding:
+                (tree / "pch/word.h").write_text('#define WORD "two"\n')
+            self.assertEqual(self.shell(tree, build), ("two" if hiding else "one", 0))
+
     def test_another_temporary_directory_reuses_the_object_of_a_plugin(self):
-        def compile_in(tree, work, compiler, value=1):
+        def compile_in(tree, work, compiler, value=1, source="plugin.c"):
             """These are the arguments of sdk/build.sh."""
             work = self.root / f"lockstep-build-{work}"
             work.mkdir()
@@ -863,7 +873,7 @@ class CachedCompiler(unittest.TestCase):
             (tree / "plugin.c").write_text("#include <generated.h>")
 
             maps = f"-ffile-prefix-map=$PWD=. -ffile-prefix-map={work}=."
-            return self.shell(tree, f"{compiler} -g plugin.c -o {work}/1.o -c -I{work} {maps}; sha256sum <{work}/1.o")
+            return self.shell(tree, f"{compiler} -g {source} -o {work}/1.o -c -I{work} {maps}; sha256sum <{work}/1.o")
 
         first, second = self.clone("first"), self.clone("second")
         uncached = compile_in(first, "aaaaaa", "CCACHE_DISABLE=1 cc")[0]
@@ -871,6 +881,10 @@ class CachedCompiler(unittest.TestCase):
         self.assertEqual(compile_in(first, "bbbbbb", "cc"), (uncached, 0))
         self.assertEqual(compile_in(second, "cccccc", "cc"), (uncached, 1))
         self.assertEqual(compile_in(second, "dddddd", "cc", value=2)[1], 0)
+
+        # An absolute path is shortened only in the directory of the source.
+        inside = compile_in(first, "eeeeee", "cc", source=first / "plugin.c")[0]
+        self.assertNotEqual(compile_in(second, "ffffff", "cc", source=first / "plugin.c")[0], inside)
 
 
 class Timed(unittest.TestCase):

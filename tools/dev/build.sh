@@ -61,6 +61,9 @@ use_ccache() {
 
     rm -rf "$directory"
     mkdir -p "$directory"
+    find . \( -path ./build -o -path ./subprojects -o -name node_modules \) -prune -o -name '*.h' -print -o -name '*.hpp' -print |
+        LC_ALL=C sort >"$directory/headers"
+
     for name in cc c++ gcc g++ clang-22 clang++-22; do
         compiler=$(type -P "$name") || continue
         printf '#!%s\nset -- %q %q %q %q "$@"\nsource %q\n' "$BASH" "$PWD" "$cache" "$size" "$compiler" \
