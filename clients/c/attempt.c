@@ -66,8 +66,8 @@ static void attempt_mark_sent(struct operation *operation, struct endpoint *endp
     if (!operation_minds_silence(operation)) return;
     if (operation->is_pending)
         operation->quiet_ms = CLIENT_AWAIT_MS + client->quiet_ms;
-    else /* Each attempt accepts twice as much silence as the attempt before: the cluster may only be slow. */
-        operation->quiet_ms = operation->quiet_ms == 0 ? client->quiet_ms : 2 * operation->quiet_ms;
+    else if (operation->quiet_ms == 0)
+        operation->quiet_ms = client->quiet_ms;
     check_silence_later(operation, now_ns);
 }
 

@@ -24,6 +24,10 @@ static void attempt_check_silence(struct operation *operation, uint64_t now_ns)
 
     struct attempt failed = {.error = LOCKSTEP_EUNKNOWN};
     snprintf(failed.text, sizeof failed.text, "nothing was heard for %" PRIu32 " ms", operation->quiet_ms);
+
+    /* The cluster may only be slow, so the next attempt accepts twice as much silence. */
+    if (operation->quiet_ms <= UINT32_MAX / 2) operation->quiet_ms *= 2;
+
     endpoint_note_cause(operation->at, CAUSE_OF_NODE, failed.text);
     attempt_cancel(operation);
     endpoint_redirect(operation->at, (struct slice){NULL, 0});
@@ -36,7 +40,7 @@ static void operation_extend_deadline(struct operation *operation, uint64_t now_
     if (now_ns < operation->deadline_ns || now_ns >= operation->deadline_ns_max) return;
     if (operation->state != OPERATION_SENT || operation->is_pending || !operation_minds_silence(operation)) return;
 
-    /* Use the client's fixed silence limit. The operation's own limit doubles with each attempt, so attempts at a
+    /* Use the client's fixed silence limit. The operation's own limit doubles with each silence, so attempts at a
      * frozen node would keep extending the deadline. */
     const uint32_t quiet_ms = operation->client->quiet_ms;
     if (endpoint_is_quiet(operation->at, now_ns, quiet_ms)) return;

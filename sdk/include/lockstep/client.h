@@ -215,7 +215,7 @@ struct lockstep_result {
     /* 0, or:
      * EUNAVAILABLE  no leader was found in time
      * ENOTLEADER    the asked node does not lead
-     * EFULL         the server has reached a limit
+     * EFULL         the server has reached a limit, or too many of this client's calls were running
      * EUNREACHABLE  no endpoint answers
      * ETOOBIG, EINVAL, EPROTO
      * EUNKNOWN      the connection or the leader was lost, and without a session the proposal cannot be sent again
@@ -237,7 +237,7 @@ struct lockstep_result {
     size_t reply_bytes;
     const char *endpoint;    /* the node that answered, or that was asked last. "" = no node was asked */
     const char *text;        /* the human-readable reason for a failure or a method's rejection; otherwise "" */
-    uint32_t retry_after_ms; /* with EFULL: how long the server asks the client to wait */
+    uint32_t retry_after_ms; /* with EFULL: how long the server asks the client to wait, or 0 */
     uint64_t session, seq;   /* the number under which the proposal was sent, as in a tail. 0 = none */
     bool repeated;           /* the answer is that of an earlier copy of the proposal */
 };

@@ -14,6 +14,7 @@ The first word of a request selects the outcome. A request is applied once for i
     streaming X      like X, except that a batch cannot carry it
     malformed        INVALID_ARGUMENT with the trailer not-appended
     lost1, hang1     applied; the first copy is answered UNAVAILABLE, or never
+    stall            STALL_REJECTIONS copies are rejected by a busy node, and the next one is never answered
     hang             never answered
 The order `batches MODE` selects what happens to a batch:
     served                       its calls are answered in reverse order, and those that wait come last
@@ -29,6 +30,7 @@ import grpc
 from grpc import StatusCode
 
 CALLS_MAX = 256
+STALL_REJECTIONS = 6
 FRAME_BYTES = 16 << 10
 
 
@@ -70,7 +72,8 @@ class Service:
     def answer(self, call: Any, how: bytes) -> Any:
         """Return the call's result, or None if it waits."""
         word, _, rest = call.request.partition(b" ")
-        is_first = self.cluster.see(call.request) == 0
+        earlier_copies = self.cluster.see(call.request)
+        is_first = earlier_copies == 0
 
         match word:
             case b"hang" | b"slow":
@@ -83,6 +86,10 @@ class Service:
                 return self.result(StatusCode.PERMISSION_DENIED)
             case b"full" if is_first:
                 return self.result(StatusCode.RESOURCE_EXHAUSTED, outcome="not-appended", retry_after_ms=5)
+            case b"stall" if earlier_copies < STALL_REJECTIONS:
+                return self.result(StatusCode.RESOURCE_EXHAUSTED, outcome="not-appended", retry_after_ms=5)
+            case b"stall" if earlier_copies == STALL_REJECTIONS:
+                return None
             case b"busy":
                 return self.result(
                     StatusCode.RESOURCE_EXHAUSTED, message=rest.decode(), outcome="not-appended", retry_after_ms=1000

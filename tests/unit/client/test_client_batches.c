@@ -243,6 +243,22 @@ TEST(calls_leave_a_silent_node)
     POLL_UNTIL(client, seen("cancelled Batch") > 0);
 }
 
+static bool batches_first_node_has_a_call(const struct lockstep_client *polled)
+{
+    return polled->endpoints[0].service_calls > 0;
+}
+
+TEST(rejections_do_not_make_a_call_wait_longer_for_a_silent_node)
+{
+    const struct outcome *stalled =
+        batches_start((struct lockstep_unary_request){.request = "stall", .deadline_ms = 16 * client->quiet_ms});
+    POLL_UNTIL(client, seen("stall") == 7);
+
+    client_clock_silence(batches_first_node_has_a_call);
+    batches_wait();
+    batches_check_reply(stalled, "alone");
+}
+
 TEST(call_ends_at_its_own_deadline_and_only_the_last_one_cancels_the_batch)
 {
     const struct outcome *first = batches_start((struct lockstep_unary_request){.request = "hang", .deadline_ms = 100});
