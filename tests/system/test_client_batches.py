@@ -196,6 +196,8 @@ class FakeCarrier(FakeLeader):
     def Query(self, request, context):
         if request.query != b"first":
             self._serve(request, context)
+        if request.query == b"slow":
+            self.release_slow_call.wait(SECONDS)
         return pb.QueryResponse(reply=b"alone")
 
     def Batch(self, request, context):
@@ -251,12 +253,18 @@ class CallBatches(WithFakes):
         client.fake.script = [DENIED]
         self.assertEqual(keyed_together(client, "unsupported", "a"), ["Denied", "batched"])
 
+    @behaviour
+    def test_a_call_that_is_sent_alone_after_all_does_not_blame_a_batch(self, client):
+        queries_together(client, "a", "b")  # so the next query waits for company
+        with self.fails("Unavailable", "(?<=Unavailable: )(?!.*batch)"):
+            client.query(query="slow", timeout=0.1)
+
     def test_a_query_that_ends_in_the_queue_is_not_sent_and_the_others_still_share_a_batch(self):
         """Node.js accepts no timeout of 0, so its offline.js tests the queue itself."""
         for client in self.clients:
             if client.driver.language != "node":
-                outcomes = client.query_together(calls=[{"query": "a", "timeout": 0}, {"query": "b"}, {"query": "c"}])
-                self.assertEqual(outcomes, ["Unavailable", "batched", "batched"])
+                calls = [{"query": "first"}, {"query": "a", "timeout": 0}, {"query": "b"}, {"query": "c"}]
+                self.assertEqual(client.query_together(calls=calls)[1:], ["Unavailable", "batched", "batched"])
                 self.assertEqual(len(client.fake.batched), 2)
 
     @behaviour

@@ -557,13 +557,13 @@ class Cluster {
       if (result) {
         const { status, why, trailers } = result;
         const outcome = trailers['lockstep-outcome'];
-        request.why = `${endpoint}: ${why}`;
         learnTime(trailers);
 
         if (result.isUnbatched) {
           if (outcome === 'not-appended') request.mayBeApplied = wasUnsure;
           continue;
         }
+        request.why = `${endpoint}: ${why}`;
 
         const response = isOwn && service.responseOf(replies[0], result);
         if (response) return response;
