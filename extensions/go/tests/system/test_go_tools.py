@@ -59,9 +59,8 @@ class WithoutGo(Project):
         old_go = pathlib.Path(self.directory, "go")
         old_go.write_text("#!/bin/sh\necho go1.25.3\n")
         old_go.chmod(0o755)
-        self.assertIn(
-            "go1.25.3 is too old; install Go 1.26", self.shell(BUILD, 2, PATH=f"{self.directory}:/usr/bin:/bin")
-        )
+        advice = self.shell(BUILD, 2, PATH=f"{self.directory}:/usr/bin:/bin")
+        self.assertIn("go1.25.3 is too old\n  install Go 1.26", advice)
 
         (self.root / "more.c").touch()
         self.assertIn("more.c cannot be combined with Go", self.shell(f"{BUILD} more.c", 2))
