@@ -266,12 +266,7 @@ void tables_unpin(struct entity_client *client, const struct row_pages *pages)
 
 static void tables_print_no_rows(const struct row_listing *listing)
 {
-    if (!tables_selects(listing))
-        fputs("the table is empty\n", stderr);
-    else if (listing->index.size == 0)
-        fputs("no row matches\n", stderr);
-    else
-        fputs("no row matches\n  a number does not match text; " KEY_TEXT_ADVICE "\n", stderr);
+    fputs(tables_selects(listing) ? "no row matches\n" : "the table is empty\n", stderr);
 }
 
 void tables_print_export_summary(const struct row_pages *pages, uint64_t count)

@@ -132,9 +132,9 @@ class Store(StoreCase):
         self.assertEqual(self.listed(*by_customer, "--equal", '["bob"]', "--reverse"), bobs[::-1])
         self.assertEqual(self.listed(*by_customer, "--from", '["bob",4]', "--below", '["bob", 10]'), bobs[1:3])
         self.assertEqual(self.listed(*by_customer, "--equal", '"7"', "--count", 1), ["order/o2"])
-        self.assertIn("no row matches\n  a number does not", self.lockstep("list", *by_customer, "--equal", 7))
+        self.assertIn("no row matches", self.lockstep("list", *by_customer, "--equal", '["zoe",7]'))
         for export in (["--export"], ["--export", "--out", f"{self.directory}/none"]):
-            self.assertIn("no row matches\n  a number", self.lockstep("list", *by_customer, "--equal", 7, *export))
+            self.assertIn("no row matches", self.lockstep("list", *by_customer, "--equal", "zoe", *export))
         self.assertEqual(self.listed(*by_customer, "--equal", "bob", "--below", '["bob",7]'), bobs[:2])
         self.assertEqual(len(self.export(*by_customer, "--equal", "bob")["order.jsonl"]), len(bobs))
 
@@ -156,6 +156,33 @@ class Store(StoreCase):
             self.assertIn(reason, self.lockstep("list", *words.split(), code=code))
         for query in ("index=customer&prefix=b", "from=1", "id=o1&prefix=o", "index=customer&equal=%5B"):
             self.assertEqual(self.node.get(f"/v1/state/rows?table=order&{query}")[0], 400, query)
+
+    def test_a_prefix_or_a_bound_of_the_wrong_type_is_an_error(self):
+        is_text = "part 1 of the keys of the index order.customer is a text, not a number"
+        is_number = "part 2 of the keys of the index order.customer is a number, not a text"
+        for words, reason in (
+            ("order --by customer --from 7", is_text),
+            ("order --by customer --below -7", is_text),
+            ("order --by customer --equal 7 --export", is_text),
+            ('order --by customer --from ["ada",0] --below ["ada","9"]', is_number),
+            (r"order/\(7)", "the ids of the table order are not tuples"),
+            (r"line/\(7)", "part 1 of the ids of the table line is a text, not a number"),
+            (r'line/\("bob","4")', "part 2 of the ids of the table line is a number, not a text"),
+            ("line/bob", "the ids of the table line are tuples"),
+            ("line/sad", "the ids of the table line are tuples"),  # the encoding of ("ada") begins like this
+        ):
+            self.assertIn(reason, self.lockstep("list", *words.split(), code=5))
+
+        status, body = self.node.get("/v1/state/rows?table=order&index=customer&from=7")
+        self.assertEqual((status, is_text in body), (400, True), body)
+
+        # A key of the right type need not exist, and an empty table has no type.
+        for words in ("order/p", r'line/\("zoe",1)', r'line/\("bob",2)', "refund/r", r"refund/\(7)"):
+            self.assertIn("no row matches", self.lockstep("list", words))
+
+        # A table with both kinds of ids accepts both.
+        self.put(b"n" + (7).to_bytes(8))
+        self.assertEqual(self.listed(r"order/\(7)") + self.listed("order/o2499"), [r"order/\(7)", "order/o2499"])
 
     def test_every_printed_id_finds_its_row(self):
         one = b"n" + (1).to_bytes(8)

@@ -369,6 +369,8 @@ class Data(PageCase):
         self.assertEqual(self.browser.do("leftAfterScrolling", "#listing", "tbody th"), 0)
         self.filter_by(r'\("ada")')
         self.see(lambda view: view.listed == [r'\("ada",7)'])
+        self.filter_by("sad")
+        self.see(lambda view: "the ids of the table documents are tuples" in view.text)
 
     def test_paging_recovers_from_an_outage_and_a_clipped_value_says_so(self):
         node = self.documents().start().leader()

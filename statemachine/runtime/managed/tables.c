@@ -122,6 +122,9 @@ static bool managed_page_add_row(struct lockstep_page *interface, struct lockste
         return false;
     }
 
+    const bool is_first_by_id = page->row_count == 0 && page->request->after.size + page->request->index.size == 0;
+    if (is_first_by_id && !tables_check_match(managed, interface, id)) return false;
+
     /* The first row is always taken, so a large row gets a page of its own. The others fit into the reply even if
      * each of their bytes becomes an escape. */
     page->offered_bytes += id.count + json.count;

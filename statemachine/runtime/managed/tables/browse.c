@@ -78,6 +78,9 @@ static void browse_by_index(struct managed *managed, struct lockstep_page *page)
         return;
     }
 
+    /* Only the first page is checked, so that deletions cannot end a listing with an error. */
+    if (page->after.count == 0 && table_scan_open(state, &scan)) selection_check_index(managed, &scan);
+
     /* The page is known to be full only when the scan has gone one row too far. */
     struct lockstep_scan taken = scan;
     while (table_scan_next(state, &scan) && lockstep_row(page, scan.id, browse_row(state, scan.id, scan.row)))
@@ -92,6 +95,10 @@ static void browse_by_id(struct managed *managed, struct lockstep_page *page)
 {
     const struct lockstep_table_spec *table = managed->tables.browsed;
     char prefix[TABLE_PREFIX_BYTES_MAX + 1];
+
+    const bool is_wanted = page->table != NULL && strcmp(page->table, table->name) == 0;
+    if (is_wanted && page->prefix.count > 0 && page->after.count == 0)
+        selection_check_ids(managed, table, page->prefix);
 
     (void)table_rows(table, prefix);
     lockstep_prefix_table(&managed->call.interface, page, table->name, prefix, browse_row);

@@ -228,6 +228,14 @@ static inline bool scan_key_follows(bool is_reverse, struct lockstep_bytes key, 
     return is_reverse ? order < 0 : order > 0;
 }
 
+/* --- selection.c. These functions reject the open call if a listing has keys of the wrong type. --- */
+
+/* scan  an open scan of an index */
+void selection_check_index(struct managed *managed, const struct lockstep_scan *scan);
+/* Only for a prefix that matches no id. tables_check_match() covers the others. */
+void selection_check_ids(struct managed *managed, const struct lockstep_table_spec *table,
+                         struct lockstep_bytes prefix);
+
 /* --- feed.c. These functions need an open call. --- */
 
 /* Emit the event for the key of a row, if its table emits changes. row: NULL = the row was deleted. */

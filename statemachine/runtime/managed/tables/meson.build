@@ -17,6 +17,7 @@ managed_sources += files(
   'own_writes.c',
   'scans.c',
   'schema.c',
+  'selection.c',
   'siv.c',
   'steps.c',
   'tokens.c',

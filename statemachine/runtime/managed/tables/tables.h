@@ -186,4 +186,7 @@ const struct lockstep_index_spec *tables_browsed_index(const struct managed *man
 void tables_describe_browsed(const struct managed *managed, struct pb_table_summary *summary,
                              struct slice names[LOCKSTEP_INDEXES_MAX]);
 
+/* Reject the open call and return false if this id begins with the page's prefix only because of its encoding. */
+bool tables_check_match(struct managed *managed, const struct lockstep_page *page, struct lockstep_bytes id);
+
 #endif
