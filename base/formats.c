@@ -39,12 +39,24 @@ struct format_text format_refusal(uint32_t level)
     return format_refusal_by((struct format_levels){FORMAT_LEVEL_OLDEST, FORMAT_LEVEL}, level);
 }
 
-bool runtime_is_too_old(const struct runtime_version *version)
+/* release  numbered like a format level, such as 700 for 0.7 */
+static bool runtime_precedes(const struct runtime_version *version, unsigned release)
 {
     unsigned major, minor;
     if (sscanf(version->text, "%*s %4u.%2u", &major, &minor) != 2) return false;
 
-    return 10000 * major + 100 * minor < FORMAT_LEVEL_OLDEST;
+    return 10000 * major + 100 * minor < release;
+}
+
+bool runtime_is_too_old(const struct runtime_version *version)
+{
+    return runtime_precedes(version, FORMAT_LEVEL_OLDEST);
+}
+
+bool runtime_precedes_budgets(const struct runtime_version *version)
+{
+    constexpr unsigned first_with_budgets = 700;
+    return runtime_precedes(version, first_with_budgets);
 }
 
 bool runtime_may_be_too_old(const struct runtime_version *version)

@@ -98,6 +98,8 @@ struct runtime_version {
 bool runtime_is_too_old(const struct runtime_version *version);
 /* Whether it is from a development build that precedes that release. Only the later ones of those can run here. */
 bool runtime_may_be_too_old(const struct runtime_version *version);
+/* Whether the runtime is older than 0.7, so that its calls have no budget. False for a plain state machine. */
+bool runtime_precedes_budgets(const struct runtime_version *version);
 
 static inline bool runtime_reads_format(const struct runtime_version *version, uint32_t format)
 {

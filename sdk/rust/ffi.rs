@@ -157,6 +157,7 @@ pub struct lockstep_host {
     pub abandoned: *const c_void,
     pub memory_left: *const c_void,
     pub record_crash: *const c_void,
+    pub waives_budget: *const c_void,
 }
 
 #[repr(C)]

@@ -96,6 +96,11 @@ static int machine_is_substitute(void *context)
     return ((struct runner *)context)->setup.is_substitute;
 }
 
+static int machine_waives_budget(void *context)
+{
+    return ((struct runner *)context)->setup.waives_budget;
+}
+
 static uint64_t machine_key_retention_ns(void *context)
 {
     return sessions_key_retention_ns(((struct runner *)context)->sessions);
@@ -990,6 +995,7 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
     pthread_mutex_init(&runner->lines_lock, NULL);
     runner->cluster_id = runner->setup.cluster_id;
     runner->format_level = runner->setup.format_level;
+    if (runner->setup.waives_budget) runner->table.cpu_limit_ms = 0;
 
     runner->run.interface =
         (struct lockstep_batch){.size = sizeof runner->run.interface, .next = apply_next, .peek = apply_peek};
@@ -1021,6 +1027,7 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
                                               .shows_faults = machine_shows_faults,
                                               .key_retention_ns = machine_key_retention_ns,
                                               .is_substitute = machine_is_substitute,
+                                              .waives_budget = machine_waives_budget,
                                               .limit_cpu = machine_limit_cpu,
                                               .report_budget = runner_profile_report_budget};
     runner_profile_open(runner);

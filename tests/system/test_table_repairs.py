@@ -1,15 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
 """Upgrades of a cluster whose table has an unreadable row, or whose plugin has a substitute."""
 
+import re
+from pathlib import Path
+
 from harness import settings
 from harness.case import main
 from test_machine import MachineCase, build, sha256
 
 
 class Repairs(MachineCase):
-    def version(self, name, invalid, text=1):
+    def version(self, name, invalid, *flags, text=1):
         source = settings.SOURCE / "tests/system/tables/names.c"
-        return build(source, f"{self.directory}/{name}.so", f'-DINVALID="{invalid}"', f'-DVERSION_TEXT="{text}"')
+        flags += (f'-DINVALID="{invalid}"', f'-DVERSION_TEXT="{text}"')
+        return build(source, f"{self.directory}/{name}.so", *flags)
 
     def start(self, plugin, nodes):
         self.nodes = self.cluster(nodes=nodes, machine=plugin)
@@ -62,6 +66,23 @@ class Repairs(MachineCase):
         self.assertEqual(self.owner("cy"), "c")
         for node in self.nodes.nodes:
             self.assertNotRegex(node.output.read_text(), "replay_differs|state_diverged|states_disagree")
+
+    def test_a_substitute_has_no_budget_if_the_plugin_that_it_replaces_had_none(self):
+        old, fixed = Path(self.version("old", "!")), self.version("fixed", "!", "-DBUDGET=1")
+        runtime = b"managed 0.6.0".ljust(24, b"\0")
+        old.write_bytes(re.sub(rb"(?s)(?=managed \d+\.\d+\.\d+(-dev)?\0).{24}", runtime, old.read_bytes()))
+        self.start(str(old), nodes=1)
+
+        self.nodes.stop()
+        self.nodes["n1"].start(["--machine", fixed, "--substitute-for", sha256(old)])
+        self.nodes.settled()
+        self.assertEqual(self.owner("ada"), "a")
+        self.lockstep("propose", "b bob")
+
+        # As a version of its own, it has the budget that it declares.
+        self.lockstep("machine", "upgrade", "--configured")
+        self.assertIn("more than its budget", self.lockstep("propose", "c cy", code=5))
+        self.assertEqual(self.owner("bob"), "b")
 
 
 if __name__ == "__main__":

@@ -292,6 +292,10 @@ struct lockstep_host {
      * cause      one line for the operator
      * addresses  the return addresses on the stack, innermost first; without any, lockstep unwinds the stack itself */
     void (*record_crash)(void *context, const char *cause, const uintptr_t *addresses, size_t address_count);
+
+    /* Since 0.7. For a runtime: not 0 if this file is a substitute for one whose runtime had no budgets. It then has to
+     * accept every call that the other has accepted, whatever budget it declares. */
+    int (*waives_budget)(void *context);
 };
 
 /* 128 bits that stand for the whole state. Equal states must have equal hashes on every host; different states

@@ -67,6 +67,7 @@ struct runner_setup {
     bool converts;       /* another version wrote the snapshot, so the hash of its state cannot be checked */
     bool is_restart;     /* see struct lockstep_reader */
     bool is_substitute;  /* see struct lockstep_host */
+    bool waives_budget;  /* likewise */
     char written_by[64]; /* the text of the version that wrote the snapshot */
     /* The snapshot already contains the first entry's commands before this position; 0 = none of them. */
     log_position first_position;

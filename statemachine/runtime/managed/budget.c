@@ -31,8 +31,11 @@ uint32_t managed_cpu_limit_ms(const struct lockstep_managed *definition)
 
 void managed_budget_open(struct managed_call *call, const struct lockstep_managed *definition)
 {
-    call->default_budget = budget_of_definition(definition);
-    call->cpu_limit_ms = managed_cpu_limit_ms(definition);
+    const struct lockstep_host *host = call->interface.host;
+    const bool is_waived = LOCKSTEP_HAS(host, waives_budget) && host->waives_budget(host->context) != 0;
+
+    call->default_budget = is_waived ? BUDGET_UNLIMITED : budget_of_definition(definition);
+    call->cpu_limit_ms = is_waived ? 0 : managed_cpu_limit_ms(definition);
     managed_budget_set(call, BUDGET_UNLIMITED);
 }
 

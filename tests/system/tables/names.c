@@ -9,6 +9,9 @@
 #ifndef INVALID
 #define INVALID ""
 #endif
+#ifndef BUDGET
+#define BUDGET 0
+#endif
 #ifndef VERSION_TEXT
 #define VERSION_TEXT "1"
 #endif
@@ -60,4 +63,4 @@ static int names_convert(struct lockstep_state *state, const char *from_version)
 }
 
 LOCKSTEP_MANAGED("names", VERSION_TEXT, .convert = names_convert, .apply = names_apply, .query = names_query,
-                 .schema = &schema);
+                 .schema = &schema, .budget = BUDGET);
