@@ -244,6 +244,16 @@ static void comparison_report_adopted_tables(const struct comparison *comparison
     }
 }
 
+/* In or after a rollback, a field returns to its own values. Otherwise its number is probably reused. That is not
+ * certain, because the old version may be a rebuilt older one, so a script continues. */
+static void comparison_report_inheritance(const struct comparison *comparison, struct findings *findings)
+{
+    const char *text = comparison->misreadings.inheritance.text;
+    if (comparison->versions.is_rollback || comparison->versions.follows_rollback) return;
+
+    if (text[0] != 0) findings_add(findings, FINDING_DRAWBACK, "%s", text);
+}
+
 /* Nothing can tell a new name from a new meaning, so the operator hears of that assumption. */
 static void comparison_report_renames(const struct comparison *comparison, struct findings *findings)
 {
@@ -266,6 +276,7 @@ void comparison_report(struct comparison *comparison, uint64_t work_count, struc
     for (size_t i = 0; i < misreadings->count; i++)
         comparison_report_misreading(comparison, &misreadings->items[i], findings);
 
+    comparison_report_inheritance(comparison, findings);
     comparison_report_renames(comparison, findings);
     comparison_report_adopted_tables(comparison, findings);
     if (misreadings->omission.text[0] != 0) findings_add(findings, FINDING_NOTE, "%s", misreadings->omission.text);

@@ -3,6 +3,7 @@
  * Source: the protobuf project's encoding document. */
 #include "statemachine/comparison/misreadings.h"
 
+#include <inttypes.h>
 #include <sys/param.h>
 #include <xxhash.h>
 
@@ -184,6 +185,19 @@ static void field_report(const struct examined_field *at, enum suspicion kind)
     misreadings_add(at->misreadings, &(struct suspect){at->pair, at->field, at->field->number, .kind = kind});
 }
 
+static void field_note_inheritance(const struct examined_field *at)
+{
+    struct finding *inheritance = &at->misreadings->inheritance;
+    const struct examined_row *row = at->misreadings->row;
+    if (inheritance->text[0] != 0 || row->stage != ROW_UNTOUCHED || at->pair->old_name.size == 0) return;
+
+    text_format(inheritance->text, sizeof inheritance->text,
+                "the new field %.*s.%.*s already has values, as in %.*s; if they belong to a deleted field, give the "
+                "new one another number than %" PRIu32,
+                SLICE_WHOLE(at->pair->new_name), SLICE_WHOLE(at->field->new.name), SLICE_SHOWN(row->key),
+                at->field->number);
+}
+
 static void field_report_unreadable(const struct examined_field *at)
 {
     field_report(at, at->field->old.number != 0 ? SUSPECT_RETYPED : SUSPECT_ADDED);
@@ -270,6 +284,8 @@ static void field_examine_item(const struct examined_field *at, struct lockstep_
     const struct lockstep_wire_field previous = usage->last;
     if (usage->message != at->misreadings->message_number) usage->count = 0;
     *usage = (struct field_usage){at->misreadings->message_number, usage->count + 1, item};
+
+    if (field_is_suspected(at, SUSPECT_ADDED)) field_note_inheritance(at);
 
     const bool is_surplus = usage->count > 1 && !at->field->new.is_repeated;
     if (field_is_suspected(at, SUSPECT_MOVED))

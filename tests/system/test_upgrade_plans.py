@@ -195,6 +195,27 @@ class Rows(PlanCase):
         self.upgrade(old)
         self.assertIn("the table row has 1 row already, whose meaning was not compared", self.upgrade(second))
 
+    def test_a_person_must_confirm_a_new_field_that_inherits_the_values_of_a_deleted_one(self):
+        first, without = self.version(text="string password = 1;"), self.version(text="")
+        reusing, again = self.version(text="string nickname = 1;"), self.version(text="string password = 1;")
+        self.start(first)
+        self.put(first, 'password: "secret"')
+        self.upgrade(without)
+
+        terminal, other_end = pty.openpty()
+        self.addCleanup(os.close, terminal)
+        self.addCleanup(os.close, other_end)
+        os.write(terminal, b"no\n")
+        words = self.command("machine", "upgrade", reusing.path)
+        asked = subprocess.run(words, stdin=other_end, stdout=other_end, stderr=subprocess.PIPE, text=True, check=False)
+        self.assertEqual(asked.returncode, 5, asked.stderr)
+        self.assertIn("warning: the new field t.Row.nickname already has values, as in row/a", asked.stderr)
+
+        # The old version may be a rebuilt older one, so a script continues. After a rollback, nothing is in doubt.
+        self.assertIn("t.Row.password already has values", self.upgrade(again))
+        self.upgrade(without)
+        self.assertNotIn("warning", self.upgrade(first))
+
     def test_the_rollback_of_a_halted_release_sees_the_rows_that_no_snapshot_has(self):
         old, bad = self.version(text="int64 a = 1;"), Version(self.built(), "sint64 a = 1;", package="bad")
         self.start(old, sections={"runner": {"on_fault": "stop"}})
