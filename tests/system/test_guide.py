@@ -136,15 +136,43 @@ class GettingStarted(GuideCase):
 
 class ReadmeBug(GuideCase):
     def exit_code(self, shown, out):
+        if "nothing was changed" in shown:
+            return 5
         return 1 if "the invariant is broken" in shown else 0
 
-    def test_the_kit_finds_the_race_and_shrinks_it_to_the_lines_shown(self):
+    def ship_three_orders(self):
+        commands = ["local --machine shop.so", """call Restock '{"sku":"s1","quantity":9}'"""]
+        for order in ("o1", "o2", "o3"):
+            request = {"id": order, "customer": "ada", "sku": "s1", "quantity": 1}
+            commands += [f"call PlaceOrder '{json.dumps(request)}'", f"call Pay '{json.dumps({'id': order})}'"]
+        commands.append("work shipping --count 3 --exec 'printf track-9'")
+        self.follow([(f"lockstep {command}", "...") for command in commands])
+
+    def swap_paid_and_shipped(self):
+        """The dry run reads the enum from the descriptors, so editing those saves a second build."""
+        plugin = pathlib.Path(self.directory, "shop.so")
+        data = plugin.read_bytes()
+        for name, old, new in ((b"PAID", 2, 3), (b"SHIPPED", 3, 2)):
+            self.assertIn(b"%s\x10%c" % (name, old), data)
+            data = data.replace(b"%s\x10%c" % (name, old), b"%s\x10%c" % (name, new))
+        plugin.unlink()
+        plugin.write_bytes(data)
+
+    def test_the_kit_finds_the_race_and_the_upgrade_stops_with_the_lines_shown(self):
         pathlib.Path(self.directory, "examples").symlink_to(settings.SOURCE / "examples")
-        self.follow([(command, shown or "...") for command, shown in steps("README.md", README_BUG)])
+        *race, (upgrade, plan) = steps("README.md", README_BUG)
+        self.follow([(command, f"{shown}...") for command, shown in race])
 
         # This seed draws an extreme quantity, which the failure does not need.
         plain = '...\n    Restock {"sku":"s1","quantity":3}\n...the invariant is broken...'
         self.follow([("lockstep machine test shop.so examples/shop/shop.txt --seed 1", plain)])
+
+        # The README wraps the longest line, and omits the advice at the end. This build has left its timers behind,
+        # which adds a note.
+        self.ship_three_orders()
+        self.swap_paid_and_shipped()
+        self.follow([(upgrade, plan.replace("\n  ", " ").replace("\nlockstep:", "\n...lockstep:") + "...")])
+        self.stop_local()
 
     def test_the_excerpt_is_from_the_shop(self):
         (excerpt,) = code_blocks("README.md", "cpp")
