@@ -14,6 +14,7 @@ import io.grpc.stub.AbstractStub;
 import io.grpc.stub.MetadataUtils;
 import java.net.InetSocketAddress;
 import java.net.URI;
+import java.nio.channels.ClosedChannelException;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Locale;
@@ -147,6 +148,11 @@ final class Channel {
       } catch (StatusRuntimeException error) {
         status = error.getStatus();
         trailers = error.getTrailers() != null ? error.getTrailers() : new Metadata();
+      }
+
+      // gRPC for Java reports UNKNOWN if the connection closes while it sends the request.
+      if (status.getCause() instanceof ClosedChannelException) {
+        status = Status.UNAVAILABLE.withDescription("channel closed").withCause(status.getCause());
       }
 
       Status.Code code = status.getCode();

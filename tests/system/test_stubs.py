@@ -11,8 +11,8 @@ import sys
 
 import grpc
 
-from harness import node, ports, process, settings
-from harness.case import Case, main
+from harness import bank, node, ports, process, settings
+from harness.case import Case, full_length_only, main
 
 NODE_CALLS = """
 const bank = require('./client').connect(process.argv[1]);
@@ -54,6 +54,22 @@ stub.Echo(Buffer.from('hello'), new grpc.Metadata({ waitForReady: true }), (erro
   server.addService({ Echo }, { Echo: (call, done) => done(null, call.request) });
   server.bindAsync(process.argv[1], grpc.ServerCredentials.createInsecure(), () => {});
 })();
+"""
+# No test can kill a node at the very moment of a write, so the first attempt ends with the status that Netty then gives.
+JAVA_CLOSED_CONNECTION = """
+import io.grpc.*;
+final class Closed {
+  static int attempts = 0;
+  public static void main(String[] args) throws InterruptedException {
+    Status closed = Status.UNKNOWN.withCause(new java.nio.channels.ClosedChannelException());
+    ManagedChannel channel = Channel.connect(args[0], InsecureChannelCredentials.create(), null);
+    int last = Channel.call(bank.v1.BankGrpc.newBlockingStub(channel), stub -> {
+      if (++attempts == 1) throw closed.asRuntimeException();
+      return attempts;
+    });
+    System.exit(last == 2 ? 0 : 1);
+  }
+}
 """
 EXAMPLES = settings.SOURCE / "examples"
 
@@ -161,6 +177,15 @@ class Channels(Case):
         command = ["node", "-e", NODE_WAITS, f"127.0.0.1:{ports.free_port()}"]
         code, out, errors = process.run(command, settings.timeout(60), directory=self.directory)
         self.assertEqual((code, out), (0, "hello\n"), errors)
+
+    @full_length_only
+    def test_java_retries_a_call_whose_connection_closes_while_it_is_sent(self):
+        folder = bank.copy(self.directory)
+        bank.build_stub(folder, "Java")
+        (folder / "Closed.java").write_text(JAVA_CLOSED_CONNECTION)
+
+        script = 'source variables; javac -cp "${jars}classes" -d classes Closed.java; java -cp "${jars}classes" Closed'
+        bank.shell(folder, f"{script} 127.0.0.1:{ports.free_port()}")
 
     def test_every_example_has_the_channel_configuration_that_the_failover_test_uses(self):
         # The copy keeps its example self-contained.
