@@ -55,7 +55,7 @@ stub.Echo(Buffer.from('hello'), new grpc.Metadata({ waitForReady: true }), (erro
   server.bindAsync(process.argv[1], grpc.ServerCredentials.createInsecure(), () => {});
 })();
 """
-# No test can kill a node at the very moment of a write, so the first attempt ends with the status that Netty then gives.
+# No test can kill a node at the moment of a write, so the first attempt ends with the status that Netty then gives.
 JAVA_CLOSED_CONNECTION = """
 import io.grpc.*;
 final class Closed {
