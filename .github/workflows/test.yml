@@ -102,7 +102,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [seeds, soak, stalls, endurance, sanitizers, mutants, upgrade, packages, platforms, tools, core, etcd, go]
+        suite: [seeds, soak, stalls, endurance, sanitizers, mutants, upgrade, regressions, packages, platforms, tools, core, etcd, go]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev

@@ -14,11 +14,7 @@ class BehindAForwardedPort(Case):
     def setUp(self):
         super().setUp()
         cluster = self.cluster(nodes=3)
-        config = cluster.config.read_text()
-        for number, member in enumerate(cluster.nodes, 1):
-            config = config.replace(f'client = "{member.client_endpoint}"', f'client = "127.0.0.1:{number}"')
-            member.environment["LOCKSTEP_LISTEN_CLIENT"] = member.client_endpoint
-        cluster.config.write_text(config)
+        cluster.advertise_closed_ports()
         cluster.start()
         self.follower = cluster.followers(cluster.settled())[0]
 

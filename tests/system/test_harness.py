@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tests of the harness: a failing load always ends and reports the cause, and the error for a deposed leader says how
-long the host stalled. A fault of a machine is noticed."""
+long the host stalled. A fault of a machine is noticed, and so is a difference between two releases."""
 
 import asyncio
 import gc
@@ -10,10 +10,12 @@ import socket
 import subprocess
 import threading
 import types
+import unittest
 
-from harness import process, settings
+from harness import comparison, process, settings
 from harness.case import Case, main
 from harness.cluster import STEADY_SECONDS, Office
+from harness.comparison import Changed, Fixed, Unserved
 from harness.load import Load
 from harness.waiting import Stillness, until
 
@@ -106,6 +108,38 @@ class Machines(Case):
         with self.assertRaisesRegex(AssertionError, "machine kv .* failed"):
             cluster.close()
         cluster.machine_may_fail = True
+
+
+class Comparisons(unittest.TestCase):
+    REJECTED = Unserved("RESOURCE_EXHAUSTED")
+
+    def findings(self, before, now, *intended):
+        return "\n".join(comparison.findings({"calls": ["same", before]}, {"calls": ["same", now]}, intended))
+
+    def test_only_equal_answers_pass(self):
+        self.assertEqual(self.findings("5", "5"), "")
+        self.assertIn("was '5', and is '6'", self.findings("5", "6"))
+        self.assertIn("no longer served", self.findings("5", self.REJECTED))
+        self.assertIn("nothing was compared", self.findings(self.REJECTED, "5"))
+        self.assertIn("neither release", self.findings(self.REJECTED, self.REJECTED))
+        self.assertEqual(comparison.findings({}, {}, []), ["the use has recorded no answer"])
+
+    def test_an_intended_difference_must_occur_and_hides_no_other(self):
+        fixed, changed = Fixed("0.6.0", "a fix"), Changed("0.6.0", "EXHAUSTED", "a step")
+
+        self.assertEqual(self.findings(self.REJECTED, "5", fixed), "")
+        self.assertIn("neither release", self.findings(self.REJECTED, self.REJECTED, fixed))
+        self.assertIn("listed, but not seen", self.findings("5", "5", fixed))
+
+        self.assertEqual(self.findings("5", self.REJECTED, changed), "")
+        self.assertIn("no longer served", self.findings("5", Unserved("UNAVAILABLE"), changed))
+        self.assertIn("listed, but not seen", self.findings("5", "5", changed))
+
+    def test_a_quotation_must_be_newer_than_the_old_release(self):
+        changelog = "## Unreleased\n- A new\n  step.\n## 0.6.0 (2027-01-08)\n- An old step.\n"
+
+        self.assertTrue(comparison.changelog_mentions(changelog, Fixed("0.6.0", "A new step.")))
+        self.assertFalse(comparison.changelog_mentions(changelog, Fixed("0.6.0", "An old step.")))
 
 
 if __name__ == "__main__":

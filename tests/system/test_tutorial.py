@@ -67,6 +67,8 @@ def without_header(text):
 
 
 class Reader(Case):
+    tree = settings.SOURCE  # has the pages
+
     def setUp(self):
         super().setUp()
         self.project = pathlib.Path(self.directory, "project")
@@ -133,8 +135,10 @@ class Reader(Case):
             return {"environment": self.environment, "directory": self.project}
 
         home = pathlib.Path(self.directory, host)
-        prefix = [*self.network.prefix(host), *stock_host.prefix()]
-        return {"environment": self.node_environment, "directory": home, "prefix": prefix}
+        return {"environment": self.node_environment, "directory": home, "prefix": self.host_prefix(host)}
+
+    def host_prefix(self, host):
+        return [*self.network.prefix(host), *stock_host.prefix()]
 
     def run_step(self, host, command, comment, shown):
         say(f"{host}$ {command}")
@@ -197,9 +201,7 @@ class Reader(Case):
             self.assertEqual(terminal.wait(settings.timeout(30)), 0, terminal.args)
 
 
-class Tutorial(Reader):
-    sources = [EXAMPLES / "shop/shop.cpp"]
-
+class TutorialReader(Reader):
     def run_command(self, host, command, shown):
         if settings.FULL or not SEARCH.match(command):
             super().run_command(host, command, shown)
@@ -215,6 +217,16 @@ class Tutorial(Reader):
         ssh.write_text(f'#!/bin/sh\ncd "{self.directory}/n${{1##*.}}" && shift && exec "$@"\n')
         ssh.chmod(0o755)
 
+    def follow_pages(self, pattern="*.md"):
+        self.add_hosts()
+        for page in sorted(self.tree.glob(f"docs/tutorial/{pattern}")):
+            self.restart_hang_timer()  # the pages compile for minutes in all, which is no hang
+            self.follow(page)
+
+
+class Tutorial(TutorialReader):
+    sources = [EXAMPLES / "shop/shop.cpp"]
+
     def check_permissions(self):
         """The last page says what `ops` and `shipper` may do, without showing it."""
         self.run_command("", "lockstep machine upgrade shop-1.so", "... starts on n1, n2, n3 ...")
@@ -227,10 +239,7 @@ class Tutorial(Reader):
         self.run_command("", f"lockstep work shipping --count 1 --exec cat {shipper}", "... o1 -> o1")
 
     def test_the_pages_build_the_example_and_restore_it_on_three_hosts(self):
-        self.add_hosts()
-        for page in sorted(settings.SOURCE.glob("docs/tutorial/*.md")):
-            self.restart_hang_timer()  # the pages compile for minutes in all, which is no hang
-            self.follow(page)
+        self.follow_pages()
         self.check_permissions()
         self.stop_terminals()
 
@@ -248,14 +257,14 @@ class Translation:
 
     def setUp(self):
         super().setUp()
-        self.translated = sections(self.guide.read_text())
+        self.translated = sections((self.tree / self.guide).read_text())
         self.pending = ""  # the section of the guide that has not been followed yet
 
     def follow_text(self, text):
         for heading, section in sections(text).items():
             self.pending = self.translated.get(heading, "")
             if self.pending or "```cpp" in section:
-                link = os.path.relpath(self.guide, settings.SOURCE / "docs/tutorial")
+                link = os.path.relpath(self.guide, "docs/tutorial")
                 self.assertIn(f"({link}#{heading.lower().replace(' ', '-')})", section)
 
             super().follow_text(section)
@@ -279,7 +288,7 @@ class Translation:
 
 
 class TutorialInRust(Translation, Tutorial):
-    guide = settings.SOURCE / "docs/rust.md"
+    guide = "docs/rust.md"
     sources = list(EXAMPLES.glob("shop/rust/*.rs"))
 
     def setUp(self):

@@ -4,7 +4,7 @@
 #
 # The weekly workflow gives each suite 90 minutes on two cores, so its checks may take 75 and its builds the rest.
 
-long_suites=(seeds soak stalls endurance sanitizers mutants upgrade packages platforms tools core)
+long_suites=(seeds soak stalls endurance sanitizers mutants upgrade regressions packages platforms tools core)
 randomised_suites=(seeds soak stalls endurance sanitizers) # these accept --minutes
 
 minutes='' # the value of --minutes; empty means the full length
@@ -189,6 +189,24 @@ long_upgrade() {
     check "upgrade from the last release: a gRPC service" system_python tests/system/test_upgrade.py Service
     for file in extensions/*/tests/system/test_*_upgrade.py; do
         [ ! -f "$file" ] || check "upgrade from the last release: ${file%%/tests/*}" system_python "$file"
+    done
+}
+
+# An extension can name a function that installs what its uses need. They are left out if it returns false.
+declare -A regression_preparations=()
+
+long_regressions() {
+    local file extension
+    ensure build test typescript node system soak prost
+    built && check "build: bench_delay" compile_quick enabled tests/bench/bench_delay || return
+    check "the releases: build" system_python -m harness.comparison || return
+
+    for file in tests/system/test_honest_*.py; do check "${file##*/}" system_python "$file"; done
+    for file in extensions/*/tests/system/test_honest_*.py; do
+        IFS=/ read -r _ extension _ <<<"$file"
+        if [ -f "$file" ] && "${regression_preparations[$extension]:-true}"; then
+            check "${file##*/}" system_python "$file"
+        fi
     done
 }
 

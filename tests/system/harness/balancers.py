@@ -34,8 +34,8 @@ def without_tls_for_clients(text):
 
 
 class Balancers:
-    def __init__(self, case):
-        self.case = case
+    def __init__(self, case, guide=GUIDE):
+        self.case, self.guide = case, guide
         self.files = pathlib.Path(case.directory, "proxy")
         self.files.mkdir()
 
@@ -55,7 +55,7 @@ class Balancers:
 
     def start(self, heading, edit=str):
         """Run the configuration under this heading of the guide, and return its port."""
-        program, text = re.search(rf"(?s)\n## {heading}\n.*?```(haproxy|nginx)\n(.*?\n)```", GUIDE).groups()
+        program, text = re.search(rf"(?s)\n## {heading}\n.*?```(haproxy|nginx)\n(.*?\n)```", self.guide).groups()
         port = ports.free_port()
         text = edit(text).replace("7400", str(port))
         text = text.replace("10.0.0.", network.PREFIX).replace("/etc/proxy", str(self.files))

@@ -48,8 +48,8 @@ class Program:
         return re.search(rf"{re.escape(host)}\]?:\d+ .*pid={self.popen.pid},", connections) is not None
 
 
-def copy(directory):
-    folder = pathlib.Path(shutil.copytree(EXAMPLE, f"{directory}/service"))
+def copy(directory, example=EXAMPLE):
+    folder = pathlib.Path(shutil.copytree(example, f"{directory}/service"))
     (folder / "node_modules").symlink_to(node.package() / "node_modules")
     return folder
 
@@ -63,7 +63,7 @@ def shell(folder, script):
 @functools.cache
 def build_stub(folder, language):
     """Follow the README, whose last line in each section runs the client. Returns the script that runs it."""
-    readme = (EXAMPLE / "README.md").read_text()
+    readme = (folder / "README.md").read_text()
     script = re.search(rf"(?s)\n## {re.escape(language)}\n.*?```sh\n(.*?)\n```", readme)[1]
     *build, run = script.splitlines()
 

@@ -354,6 +354,14 @@ class Cluster:
                 )
         self.config.write_text(text)
 
+    def advertise_closed_ports(self):
+        """Before the start: clients then reach a node only at its client_endpoint, as through a forwarded port."""
+        text = self.config.read_text()
+        for number, node in enumerate(self.nodes, 1):
+            text = text.replace(f'client = "{node.client_endpoint}"', f'client = "127.0.0.1:{number}"')
+            node.environment["LOCKSTEP_LISTEN_CLIENT"] = node.client_endpoint
+        self.config.write_text(text)
+
     def __getitem__(self, name):
         return next(n for n in self.nodes if n.name == name)
 

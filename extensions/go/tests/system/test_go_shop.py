@@ -20,7 +20,7 @@ class Shops(test_shops.Shops):
 
 
 class Tutorial(test_tutorial.Translation, test_tutorial.Tutorial):
-    guide = settings.SOURCE / "extensions/go/docs/tutorial.md"
+    guide = "extensions/go/docs/tutorial.md"
     sources = list(SHOP.glob("*.go"))
 
     def setUp(self):
