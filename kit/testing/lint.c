@@ -10,6 +10,7 @@
 #include <assert.h>
 #include <elf.h>
 #include <fnmatch.h>
+#include <stdlib.h>
 
 #include "base/text.h"
 #include "statemachine/runner/loader/elf_file.h"
@@ -112,6 +113,8 @@ enum { RUNTIMES = sizeof runtimes / sizeof runtimes[0] };
 
 /* Variables that compilers add, and protoc. */
 #define COMPILER_VARIABLES "completed.* __* DW.ref.* _ZStL8__ioinit _ZGV* *_2eproto* *_default_instance_*"
+/* The source files that protoc generates. */
+#define GENERATED_FILES "*.pb.cc"
 /* What state.hpp keeps between calls, which affects no result. */
 #define WRAPPER_VARIABLES "_ZN8lockstep6detail* _ZZN8lockstep6detail*"
 /* Only a sandbox has this symbol, and its other symbols are lockstep's own. */
@@ -169,7 +172,11 @@ static void lint_add(struct lint *lint, enum hazard hazard, const char *symbol)
 
 static void lint_add_symbol(struct lint *lint, enum hazard hazard, const char *symbol)
 {
-    if (lint->allowed == NULL || !symbol_is_among(symbol, lint->allowed)) lint_add(lint, hazard, symbol);
+    /* The user allows a symbol by the name that was shown. */
+    struct elf_name shown;
+    text_printable(shown.text, sizeof shown.text, symbol, strlen(symbol));
+
+    if (lint->allowed == NULL || !symbol_is_among(shown.text, lint->allowed)) lint_add(lint, hazard, shown.text);
 }
 
 static void lint_add_import(struct lint *lint, const char *symbol)
@@ -245,6 +252,13 @@ static struct elf_name elf_name_at(const struct version_file *file, uint32_t sec
     return elf_string(file, elf_section(file, section).sh_offset + at);
 }
 
+/* Symbols are classified by their whole names, because the telling part of a C++ name is often its end. */
+static const char *elf_symbol_name(const struct version_file *file, Elf64_Shdr table, const Elf64_Sym *symbol)
+{
+    const char *name = elf_whole_string(file, elf_section(file, table.sh_link).sh_offset + symbol->st_name);
+    return name != NULL ? name : "";
+}
+
 /* Whether a symbol is a writable global, static or thread-local variable. */
 static bool elf_is_variable(const struct version_file *file, const Elf64_Sym *symbol)
 {
@@ -252,32 +266,65 @@ static bool elf_is_variable(const struct version_file *file, const Elf64_Sym *sy
     return symbol->st_size > 0 && symbol_is_among(section.text, ".data .bss .tdata .tbss");
 }
 
+/* Whether protoc has defined this variable for an extension, such as the option google.api.http. It has the name of the
+ * extension, and the generated code contains the descriptor, in which the extended message follows that name. */
+static bool symbol_is_proto_extension(const struct version_file *file, const char *symbol)
+{
+    enum { NAME_TAG = 0x0a, EXTENDEE_TAG = 0x12, ONE_BYTE_LENGTH_MAX = 127 };
+    if (strncmp(symbol, "_ZN", 3) != 0) return false;
+
+    /* Each part of the mangled name has its length first, as in _ZN6google3api4httpE. */
+    const char *rest = symbol + 3, *name = "";
+    size_t bytes = 0;
+    while (*rest >= '1' && *rest <= '9') {
+        char *digits_end;
+        bytes = strtoul(rest, &digits_end, 10);
+        if (bytes > ONE_BYTE_LENGTH_MAX || bytes > strlen(digits_end)) return false;
+
+        name = digits_end;
+        rest = name + bytes;
+    }
+    if (bytes == 0 || strcmp(rest, "E") != 0) return false;
+
+    char field[ONE_BYTE_LENGTH_MAX + 4];
+    const size_t field_bytes =
+        (size_t)snprintf(field, sizeof field, "%c%c%.*s%c", NAME_TAG, (int)bytes, (int)bytes, name, EXTENDEE_TAG);
+
+    /* Unlike the second field of other descriptors, the name of the extended message begins with a dot. */
+    const uint8_t *end = file->bytes + file->count;
+    for (const uint8_t *at = file->bytes; (at = memmem(at, (size_t)(end - at), field, field_bytes)) != NULL;) {
+        at += field_bytes;
+        if (end - at >= 2 && at[1] == '.') return true;
+    }
+    return false;
+}
+
 /* Classify the symbols of one table. The loop is also bounded by the file size, because sh_size may be corrupt. */
 static void lint_read_symbols(struct lint *lint, const struct version_file *file, Elf64_Shdr table)
 {
     Elf64_Sym symbol;
-    bool is_in_runtime_file = false;
+    bool is_in_foreign_file = false;
 
     for (uint64_t at = 0; at < table.sh_size && at < file->count; at += sizeof symbol) {
         elf_copy(file, table.sh_offset + at, &symbol, sizeof symbol);
-        struct elf_name name = elf_name_at(file, table.sh_link, symbol.st_name);
-        lint->is_sandboxed |= symbol_is_among(name.text, SANDBOX_SYMBOL);
+        const char *name = elf_symbol_name(file, table, &symbol);
+        lint->is_sandboxed |= symbol_is_among(name, SANDBOX_SYMBOL);
 
         /* Static variables appear only in the full symbol table, after the name of their source file. */
-        if (ELF64_ST_TYPE(symbol.st_info) == STT_FILE) is_in_runtime_file = symbol_file_is_of_runtime(lint, name.text);
-        if (is_in_runtime_file && ELF64_ST_BIND(symbol.st_info) == STB_LOCAL) continue;
+        if (ELF64_ST_TYPE(symbol.st_info) == STT_FILE)
+            is_in_foreign_file = symbol_file_is_of_runtime(lint, name) || symbol_is_among(name, GENERATED_FILES);
+        if (is_in_foreign_file && ELF64_ST_BIND(symbol.st_info) == STB_LOCAL) continue;
 
         const bool is_variable = table.sh_type == SHT_SYMTAB && elf_is_variable(file, &symbol);
-        if (is_variable && !symbol_is_among(name.text, COMPILER_VARIABLES " " WRAPPER_VARIABLES) &&
-            !symbol_is_of_runtime(lint, name.text, true))
-            lint_add_symbol(lint, HAZARD_STATICS, name.text);
+        if (is_variable && !symbol_is_among(name, COMPILER_VARIABLES " " WRAPPER_VARIABLES) &&
+            !symbol_is_of_runtime(lint, name, true) && !symbol_is_proto_extension(file, name))
+            lint_add_symbol(lint, HAZARD_STATICS, name);
 
         if (table.sh_type != SHT_DYNSYM) continue;
-        if (symbol.st_shndx == SHN_UNDEF && !symbol_is_of_runtime(lint, name.text, false))
-            lint_add_import(lint, name.text);
+        if (symbol.st_shndx == SHN_UNDEF && !symbol_is_of_runtime(lint, name, false)) lint_add_import(lint, name);
         if (symbol.st_shndx == SHN_UNDEF && ELF64_ST_BIND(symbol.st_info) == STB_GLOBAL)
-            lint_add_cxx_import(lint, name.text);
-        if (symbol_is_among(name.text, USE_PREFIX "*")) lint_add_import(lint, name.text + strlen(USE_PREFIX));
+            lint_add_cxx_import(lint, name);
+        if (symbol_is_among(name, USE_PREFIX "*")) lint_add_import(lint, name + strlen(USE_PREFIX));
     }
 }
 

@@ -169,8 +169,8 @@ class Wrapper(LanguageCase):
     def test_a_request_reuses_only_the_memory_of_a_small_earlier_one(self):
         self.check(("small request", "113,0 reused,"), ("large request", "20015,0,"), ("nested request", "0,2,"))
 
-        # The kit must not blame the author for that memory. The allowed variable is an extension in legacy.proto.
-        self.assertNotIn("static variables", self.machine("check wrapper.so --allow _ZN6legacy2v15extraE"))
+    def test_the_kit_blames_the_author_neither_for_that_memory_nor_for_the_variables_of_protoc(self):
+        self.assertNotIn("static variables", self.machine("check wrapper.so"))
 
     @full_length_only
     def test_no_request_is_reused_where_protobuf_checks_no_index(self):
