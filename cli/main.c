@@ -52,13 +52,25 @@ static int no_such_command(const struct cli *cli, char **argv, int argc)
     if (argc > 1 && strcmp(argv[0], "import") == 0)
         return cli_fail(cli, EXIT_USAGE, given, "'lockstep help' lists all commands",
                         "to load rows, pass one command per line to 'lockstep propose -'");
+    if (strcmp(given, "machine rollback") == 0)
+        return cli_fail(cli, EXIT_USAGE, given, "'lockstep machine versions' shows its hash",
+                        "to roll back, run 'lockstep machine upgrade SHA256' with the previous version");
 
+    /* The first word of a command, such as "member", may have a wrong second word. */
+    const char *sibling = NULL;
+    int siblings = 0;
     for (int i = 0; cli_commands[i] != NULL; i++) {
         if (help_name_after(cli_commands[i], (const char *const *)argv, 1) == NULL) continue;
-        /* The first word of a command, such as "member", has a wrong second word. */
-        const char *nearest = help_nearest_command(given);
-        return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; did you mean '%s'?",
-                        nearest != NULL ? nearest : cli_commands[i]->name);
+        sibling = cli_commands[i]->name;
+        siblings++;
+    }
+
+    if (siblings > 0) {
+        const char *meant = siblings == 1 ? sibling : help_nearest_command(given);
+        if (meant == NULL)
+            return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; 'lockstep help %s' lists the others",
+                            argv[0]);
+        return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; did you mean '%s'?", meant);
     }
 
     if (argv[0][0] == '-')

@@ -65,6 +65,8 @@ class WithoutCluster(Case):
         for words, wanted in (
             (["export", "notes"], "'lockstep list notes --export'"),
             (["import", "notes"], "'lockstep propose -'"),
+            (["machine", "rollback"], "'lockstep machine upgrade SHA256'"),
+            (["member", "decommission", "n2"], "'lockstep help member'"),
             (["propose"], "COMMAND... is missing\n  see 'lockstep help propose' for usage"),
             (["-o", "json", "status"], "flags come after the command, as in 'lockstep status -o json'"),
             (["status", "--timeout"], "its value is missing\n  see 'lockstep help status' for usage"),
