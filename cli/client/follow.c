@@ -116,16 +116,6 @@ bool follow_should_continue(const struct follow *follow)
     return follow->left > 0 && !ended;
 }
 
-void follow_print_bytes(const void *text, size_t count)
-{
-    for (struct slice rest = slice_of_bytes(text, count); rest.size > 0;) {
-        const size_t bytes = rest.size;
-        const struct slice line = slice_split(&rest, '\n');
-        show_reply(stdout, true, (const uint8_t *)line.data, line.size);
-        if (line.size < bytes) fputs("\\x0a", stdout);
-    }
-}
-
 void follow_count(struct follow *follow)
 {
     if (follow->left == 1) (void)fflush(stdout); /* at the exit, a closed pipe would count as an error */

@@ -34,8 +34,6 @@ int follow_begin(const struct cli *cli, const char *things, struct follow *ret);
 /* From now on SIGINT and SIGTERM only make follow_should_continue() false. follow_watch() calls this function. */
 void follow_take_signals(const struct follow *follow);
 bool follow_should_continue(const struct follow *follow);
-/* Print bytes on a single line: newlines and bytes that are not text are escaped. */
-void follow_print_bytes(const void *text, size_t count);
 /* Count a printed line towards --count, and stop if the output has been closed. */
 void follow_count(struct follow *follow);
 /* Flush the output and wait for `fd`. A nonempty `trouble` is printed once as the reason for waiting. */

@@ -58,7 +58,7 @@ static void tail_show_result(const struct lockstep_watched_command *result)
         printf("  -> %s", tail_effect_name(result->effect));
     if (result->reply_bytes == 0 || result->record.kind == LOCKSTEP_COMMAND_SESSION_OPEN) return;
     fputs(": ", stdout);
-    follow_print_bytes(result->reply, result->reply_bytes);
+    show_in_line(result->reply, result->reply_bytes);
 }
 
 static void tail_show_text(const struct lockstep_tail_record *record, struct shown_command shown,
@@ -72,7 +72,7 @@ static void tail_show_text(const struct lockstep_tail_record *record, struct sho
     if (shown.method[0] != 0) printf(" method=%s", shown.method);
 
     printf(" bytes=%zu%s", shown.bytes, shown.payload.size > 0 ? "  " : "");
-    follow_print_bytes((const uint8_t *)shown.payload.data, shown.payload.size);
+    show_in_line((const uint8_t *)shown.payload.data, shown.payload.size);
     if (result != NULL) tail_show_result(result);
     putchar('\n');
 }

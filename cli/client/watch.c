@@ -60,7 +60,7 @@ static bool watching_read_change(const struct lockstep_event *event, struct pb_r
 
 static void watching_print_change(const struct lockstep_event *event, const struct pb_row_change *change)
 {
-    follow_print_bytes(event->name, event->name_bytes);
+    show_in_line(event->name, event->name_bytes);
     fputs(change->deleted ? "  delete " : "  put ", stdout);
     row_id_print(stdout, change->id);
 }
@@ -86,9 +86,9 @@ static void watching_show_text(const struct lockstep_event *event, const struct 
     } else if (watching_read_change(event, &change)) {
         watching_print_change(event, &change);
     } else {
-        follow_print_bytes(event->name, event->name_bytes);
+        show_in_line(event->name, event->name_bytes);
         if (event->data_bytes > 0) fputs("  ", stdout);
-        follow_print_bytes(event->data, event->data_bytes);
+        show_in_line(event->data, event->data_bytes);
     }
     putchar('\n');
 }

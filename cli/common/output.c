@@ -345,6 +345,16 @@ void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count)
     }
 }
 
+void show_in_line(const void *text, size_t count)
+{
+    for (struct slice rest = slice_of_bytes(text, count); rest.size > 0;) {
+        const size_t bytes = rest.size;
+        const struct slice line = slice_split(&rest, '\n');
+        show_reply(stdout, true, (const uint8_t *)line.data, line.size);
+        if (line.size < bytes) fputs("\\x0a", stdout);
+    }
+}
+
 /* Return the end of the characters from `at` on that need no escape within quotes. */
 static const uint8_t *word_plain_end(const uint8_t *at, const uint8_t *end)
 {

@@ -82,6 +82,8 @@ Output__Command *output_command(Output__Command *command, struct shown_command s
 
 /* Print a reply: unchanged to a pipe; to a terminal, control characters and invalid UTF-8 become \xHH. */
 void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count);
+/* Print bytes to standard output on a single line: newlines and bytes that are not text are escaped. */
+void show_in_line(const void *text, size_t count);
 /* Print bytes as one word. A word that is empty, or has a space, a quote, a backslash, a control character or
  * invalid UTF-8, is quoted, with the escapes \" \\ \n \t and \xHH. */
 void show_word(FILE *to, const uint8_t *bytes, size_t count);

@@ -150,7 +150,7 @@ void offline_show_machine(const struct configuration *committed, const struct ve
 void offline_show_payload(struct slice payload)
 {
     enum { SHOWN_BYTES_MAX = 120 };
-    show_reply(stdout, true, (const uint8_t *)payload.data, MIN(payload.size, SHOWN_BYTES_MAX));
+    show_in_line(payload.data, MIN(payload.size, SHOWN_BYTES_MAX));
     puts(payload.size > SHOWN_BYTES_MAX ? "..." : "");
 }
 

@@ -361,7 +361,8 @@ class Calls(CallsCase):
             lockstep("tail", "--from", "1", "--count", "1", "--results", "-o", "json"),
         )
         self.nodes.stop()
-        self.assertIn(" method=/test.v1.Counter/Add bytes=5  ", lockstep("inspect", self.node.data, "--commands"))
+        shown = " method=/test.v1.Counter/Add bytes=5  \\x0a\\x03abc\n"
+        self.assertIn(shown, lockstep("inspect", self.node.data, "--commands"))
 
 
 if __name__ == "__main__":
