@@ -23,5 +23,5 @@ curl -fs --noproxy "*" --retry 30 --retry-delay 1 --retry-all-errors -o /dev/nul
 sleep "$seconds"
 
 chromium --headless --no-sandbox --no-proxy-server --disable-background-networking --hide-scrollbars \
-    --user-data-dir="$work/browser" --window-size=1120,512 --virtual-time-budget=500 \
+    --disable-gpu --user-data-dir="$work/browser" --window-size=1120,512 --virtual-time-budget=500 \
     --screenshot=docs/page.png http://127.0.0.1:7401/
