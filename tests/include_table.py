@@ -68,7 +68,7 @@ BELOW_CLI = BELOW_KIT + ["kit/harness/", "kit/testing/", "kit/replay/", "cli/aut
 # tests get their certificates from the certificate authority through one helper.
 CLI_TESTS = ("tests/unit/cli/", "tests/system/demo/", "tests/system/in_flight.c", "tests/support/certificates.h")
 # `lockstep machine build` compiles these like an example, so they see only the installed headers.
-USER_PROJECTS = ("tests/bench/catalog.c",)
+USER_PROJECTS = ("tests/bench/catalog.c", "tests/system/accounts/")
 
 EXTENSIONS = ["common", "entities", "typescript", "sql", "etcd", "go"]
 EXTENSION_HEADERS = {"lockstep/sql.h": "sql"}  # the installed headers that are not the core's
@@ -388,7 +388,7 @@ def own_prefix(path, folder):
 def includes(path, text, known):
     """Checks 1 to 3, and 11: yields (line number, what)."""
     role = counterpart(path)
-    folder = "examples" if path in USER_PROJECTS else folder_of(role)
+    folder = "examples" if path.startswith(USER_PROJECTS) else folder_of(role)
     for number, line in enumerate(text.splitlines(), 1):
         match = INCLUDE.match(line)
         if not match:

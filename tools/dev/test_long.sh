@@ -180,9 +180,10 @@ long_sanitizers() {
 long_upgrade() {
     local -x LOCKSTEP_FULL=1
     local file
-    ensure build test typescript node system migrate
+    ensure build test typescript node system migrate prost
     built || return
     check "data of every format, and its migration" system_python tests/system/test_formats.py
+    check "tables and keys of level 600" system_python tests/system/test_table_formats.py
     check "backups, data directories and plugins of releases" system_python tests/system/test_upgrade.py Samples Plugins
     check "upgrade to another runtime: Rust" system_python tests/system/test_runtimes.py Rust
     check "upgrade from the last release: kv" system_python tests/system/test_upgrade.py Kv Addresses
@@ -196,7 +197,7 @@ long_upgrade() {
 declare -A regression_preparations=()
 
 long_regressions() {
-    local file extension
+    local file
     ensure build test typescript node system soak prost
     built && check "build: bench_delay" compile_quick enabled tests/bench/bench_delay || return
     check "the releases: build" system_python -m harness.comparison || return

@@ -10,6 +10,7 @@ from harness.cluster import until
 from harness.typescript import npm_install
 from test_builds import Load, counts_on
 from test_formats import Stored
+from test_table_formats import StoredTables
 from test_upgrade import EXIT_REFUSED, LONG_SECONDS, ROWS, Procedure, value_of
 
 
@@ -153,6 +154,43 @@ class StoredTypeScript(Stored):
 
     def test_tables_timers_and_jobs_open(self):
         self.check_formats(programs.RECENT_LEVELS)
+
+
+# The bank of the core's tests/system/accounts/accounts.proto.
+ACCOUNTS = """import { command, query, refuse, table } from 'lockstep-machine';
+import * as z from 'zod';
+
+export const account = table().index('cents').unique('owner');
+
+export const Deposit = command(z.any(), ({ name, cents }) => {
+  const row = account.get(name) ?? refuse('there is no such account');
+  return account.put({ ...row, cents: row.cents + cents });
+});
+
+export const Put = command(z.any(), ({ accounts }) => {
+  for (const row of accounts) account.put({ id: row.name, ...row });
+  return {};
+});
+
+export const List = query(z.any(), ({ order }) => {
+  const rows = account.list(order === 'name' ? {} : { orderBy: order });
+  return { accounts: rows.map(({ id, ...row }) => row) };
+});
+"""
+UNIQUE = ".unique('owner')"
+
+
+class StoredAccounts(StoredTables, Stored):
+    def build(self, program, folder, has_owner_index):
+        return build_shop(program, program, folder, ACCOUNTS if has_owner_index else ACCOUNTS.replace(UNIQUE, ""))
+
+    def call(self, method, request, *flags, code=0):
+        return self.ask("query" if method == "List" else "propose", json.dumps({method: request}), *flags, code=code)
+
+    def finish_with_rebuilt_plugin(self):
+        """The indexes are the same, so the backfill stays a dead letter, and then continues where it has stopped."""
+        self.ask("machine", "upgrade", self.rebuilt, "--detach")
+        self.ask("dead-letters", "--again", "all")
 
 
 if __name__ == "__main__":
