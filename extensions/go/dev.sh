@@ -10,13 +10,19 @@ extension_help+='
 long_suites+=(go)
 bench_packages+=([languages]="system golibs")
 short_system_test+=([go]=system_go_without_go)
+regression_preparations+=([go]=install_go_for_tests)
+
+install_go_for_tests() {
+    has_micromamba "state machines in Go" || return
+    ensure golibs
+    check "Go: from conda-forge, with Debian's libraries" system_python -m harness.go
+}
 
 long_go() {
     local file
     has_micromamba "state machines in Go" || return 0
-    ensure build test typescript node system golibs prost
-    built || return
+    ensure build test typescript node system prost
+    built && install_go_for_tests || return
 
-    check "Go: from conda-forge, with Debian's libraries" system_python -m harness.go || return
     for file in extensions/go/tests/system/test_go*.py; do check "${file##*/}" system_python "$file"; done
 }

@@ -29,6 +29,10 @@ class TemplatesInC(projects.Template):
         self.try_template(f"--plain --service {self.flag}", f"{self.source} demo.proto", calls)
 
 
+class TemplatesInCpp(TemplatesInC):
+    flag, source = "--cpp", "demo.cpp"
+
+
 class TutorialInCpp(projects.Tutorial):
     @use()
     def test_every_page(self):

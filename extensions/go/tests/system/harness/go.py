@@ -93,15 +93,21 @@ def publish(module, version, go_mod, proxy):
                 archive.write(file, f"{module}@{version}/{file.relative_to(DEBIAN / module)}")
 
 
-def install_libraries():
-    required = dict(re.findall(r"(\S+) (v\d\S*)", (MODULE / "go.mod").read_text()))
+def publish_requirements(lockstep_module):
+    """Add the versions that this release of the module lockstep requires, unless the proxy has them."""
+    required = dict(re.findall(r"(\S+) (v\d\S*)", (lockstep_module / "go.mod").read_text()))
     versions = {module: required.get(module, OTHER_VERSION) for module in MODULES}
 
-    shutil.rmtree(LIBRARIES, ignore_errors=True)
     requirements = "".join(f"require {module} {versions[module]}\n" for module in MODULES if module != GRPC)
-    for module in MODULES:
+    for module, version in versions.items():
         go_mod = "go 1.17\n" + (requirements if module == GRPC else "")
-        publish(module, versions[module], go_mod, LIBRARIES / "proxy")
+        if not (LIBRARIES / "proxy" / module / "@v" / f"{version}.zip").exists():
+            publish(module, version, go_mod, LIBRARIES / "proxy")
+
+
+def install_libraries():
+    shutil.rmtree(LIBRARIES, ignore_errors=True)
+    publish_requirements(MODULE)
 
     # As on a real proxy, the latest release of a dependency may need a newer Go, so no build may choose it.
     publish("google.golang.org/genproto", "v1.999.0", "go 1.999\n", LIBRARIES / "proxy")
