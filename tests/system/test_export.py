@@ -180,6 +180,12 @@ class Store(StoreCase):
         for words in ("order/p", r'line/\("zoe",1)', r'line/\("bob",2)', "refund/r", r"refund/\(7)"):
             self.assertIn("no row matches", self.lockstep("list", words))
 
+        # The bytes of a number can all be printable.
+        printable = int.from_bytes(b"athaniel")
+        self.assertIn("is a text, not a number", self.lockstep("list", rf"line/\({printable})", code=5))
+        self.put(b"nathanieln" + (1).to_bytes(8))
+        self.assertEqual(self.listed(rf"order/\({printable})"), [rf"order/\({printable},1)"])
+
         # A table with both kinds of ids accepts both.
         self.put(b"n" + (7).to_bytes(8))
         self.assertEqual(self.listed(r"order/\(7)") + self.listed("order/o2499"), [r"order/\(7)", "order/o2499"])

@@ -95,8 +95,7 @@ static void selection_refuse_text(struct managed *managed, const char *table)
 /* The text "sam" is also the start of the encoded tuple ("amy"). */
 bool tables_check_match(struct managed *managed, const struct lockstep_page *page, struct lockstep_bytes id)
 {
-    const bool is_accident =
-        page->prefix.count > 0 && !selection_id_is_tuple(page->prefix) && selection_id_is_tuple(id);
+    const bool is_accident = !key_is_tuple(page->prefix) && selection_id_is_tuple(id);
     if (is_accident) selection_refuse_text(managed, page->table);
     return !is_accident;
 }
@@ -115,12 +114,11 @@ void selection_check_ids(struct managed *managed, const struct lockstep_table_sp
 
     if (selection_find(&ids, prefix, "", false).count > 0) return;
 
-    const bool wants_tuples = selection_id_is_tuple(prefix);
-    if (has_tuples && !wants_tuples)
+    if (has_tuples && !key_is_tuple(prefix))
         selection_refuse_text(managed, table->name);
     else if (has_tuples)
         selection_check_parts(&ids, prefix);
-    else if (wants_tuples)
+    else if (selection_id_is_tuple(prefix))
         managed_call_refuse(&managed->call, LOCKSTEP_MALFORMED,
                             "the ids of the table %s are not tuples; write the start of an id as it is listed",
                             table->name);
