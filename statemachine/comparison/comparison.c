@@ -244,14 +244,12 @@ static void comparison_report_adopted_tables(const struct comparison *comparison
     }
 }
 
-/* In or after a rollback, a field returns to its own values. Otherwise its number is probably reused. That is not
- * certain, because the old version may be a rebuilt older one, so a script continues. */
+/* In a rollback, a field returns to its own values. Otherwise its number may be reused, or the field may return after
+ * it was reverted. Only the author can tell, so a script continues. */
 static void comparison_report_inheritance(const struct comparison *comparison, struct findings *findings)
 {
     const char *text = comparison->misreadings.inheritance.text;
-    if (comparison->versions.is_rollback || comparison->versions.follows_rollback) return;
-
-    if (text[0] != 0) findings_add(findings, FINDING_DRAWBACK, "%s", text);
+    if (text[0] != 0 && !comparison->versions.is_rollback) findings_add(findings, FINDING_DRAWBACK, "%s", text);
 }
 
 /* Nothing can tell a new name from a new meaning, so the operator hears of that assumption. */

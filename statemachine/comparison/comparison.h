@@ -12,7 +12,6 @@
 struct compared_versions {
     const struct declarations *old, *new;
     bool is_rollback;
-    bool follows_rollback; /* the old version is active because of a rollback */
     struct lockstep_map *map;
 };
 

@@ -189,7 +189,7 @@ static void field_note_inheritance(const struct examined_field *at)
 {
     struct finding *inheritance = &at->misreadings->inheritance;
     const struct examined_row *row = at->misreadings->row;
-    if (inheritance->text[0] != 0 || row->stage != ROW_UNTOUCHED || at->pair->old_name.size == 0) return;
+    if (inheritance->text[0] != 0 || row->stage == ROW_AFTER_CONVERT || at->pair->old_name.size == 0) return;
 
     text_format(inheritance->text, sizeof inheritance->text,
                 "the new field %.*s.%.*s already has values, as in %.*s; if they belong to a deleted field, give the "

@@ -211,10 +211,15 @@ class Rows(PlanCase):
         self.assertEqual(asked.returncode, 5, asked.stderr)
         self.assertIn("warning: the new field t.Row.nickname already has values, as in row/a", asked.stderr)
 
-        # The old version may be a rebuilt older one, so a script continues. After a rollback, nothing is in doubt.
-        self.assertIn("t.Row.password already has values", self.upgrade(again))
-        self.upgrade(without)
+        # In a rollback, nothing is in doubt. Otherwise the field may return after a revert, so a script continues.
         self.assertNotIn("warning", self.upgrade(first))
+        self.upgrade(without)
+        self.assertIn("t.Row.password already has values", self.upgrade(again))
+
+        # Neither an earlier rollback nor a convert() that copies the row hides the reuse.
+        self.upgrade(without)
+        copying = self.version('-DCONVERTED="a"', text="string nickname = 1;")
+        self.assertIn("t.Row.nickname already has values", self.upgrade(copying))
 
     def test_the_rollback_of_a_halted_release_sees_the_rows_that_no_snapshot_has(self):
         old, bad = self.version(text="int64 a = 1;"), Version(self.built(), "sint64 a = 1;", package="bad")

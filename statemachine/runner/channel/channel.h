@@ -97,7 +97,6 @@ struct runner_setup {
     bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
     bool tries_upgrade;     /* this restore is part of the dry run of an upgrade */
     bool is_rollback;       /* or of a rollback */
-    bool follows_rollback;  /* the active version is there by a rollback */
     bool checks_work;       /* that dry run also checks pending work and all rows (BG5) */
     bool is_examined;       /* restore() may warn the operator, and the node may want row counts */
     bool is_unconfined;     /* X12: the process keeps the permissions of the node */

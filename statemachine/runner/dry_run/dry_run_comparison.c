@@ -64,7 +64,6 @@ static bool runner_begin_comparison(struct runner *runner)
     comparing->versions = (struct compared_versions){.old = runner->channel.declarations,
                                                      .new = comparing->own,
                                                      .is_rollback = runner->setup.is_rollback,
-                                                     .follows_rollback = runner->setup.follows_rollback,
                                                      .map = map_interface(runner->map)};
 
     comparing->comparison = comparison_open(&comparing->versions);
