@@ -180,7 +180,7 @@ long_sanitizers() {
 long_upgrade() {
     local -x LOCKSTEP_FULL=1
     local file
-    ensure build test typescript node system migrate prost
+    ensure build test typescript node system migrate prost soak
     built || return
     check "data of every format, and its migration" system_python tests/system/test_formats.py
     check "tables and keys of level 600" system_python tests/system/test_table_formats.py
@@ -188,6 +188,7 @@ long_upgrade() {
     check "upgrade to another runtime: Rust" system_python tests/system/test_runtimes.py Rust
     check "upgrade from the last release: kv" system_python tests/system/test_upgrade.py Kv Addresses
     check "upgrade from the last release: a gRPC service" system_python tests/system/test_upgrade.py Service
+    check "upgrade from the last release: an overload" system_python tests/system/test_upgrade_overload.py
     for file in extensions/*/tests/system/test_*_upgrade.py; do
         [ ! -f "$file" ] || check "upgrade from the last release: ${file%%/tests/*}" system_python "$file"
     done
