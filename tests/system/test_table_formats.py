@@ -6,8 +6,9 @@ languages as subclasses of StoredTables."""
 
 import copy
 import json
+import os
 
-from harness import accounts, programs
+from harness import accounts, programs, rust
 from harness.case import main, say
 from test_formats import Stored
 
@@ -143,6 +144,20 @@ class C(StoredTables, Stored):
 class Cpp(StoredTables, Stored):
     def build(self, program, folder, has_owner_index):
         return accounts.build(program, folder, "accounts.cpp", has_owner_index)
+
+
+class Rust(StoredTables, Stored):
+    def build(self, program, folder, has_owner_index):
+        """The project has the crate of the release that builds it."""
+        folder.mkdir(parents=True)
+        programs.run(program.path, "machine", "new", "accounts", "--rust", directory=folder)
+        accounts.copy_source(accounts.SOURCES / "accounts.rs", folder, HAS_OWNER_INDEX=has_owner_index)
+
+        with rust.with_prost() as environment:
+            options = {"directory": folder, "env": {**os.environ, **environment}}
+            programs.run(program.path, "machine", "build", "Cargo.toml", **options)
+            programs.run(*rust.CLIPPY.split(), **options)
+        return folder / "accounts.so"
 
 
 if __name__ == "__main__":

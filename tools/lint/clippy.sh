@@ -27,7 +27,8 @@ sources() { find "$@" -name target -prune -o -name '*.rs' -print 2>/dev/null; }
 
 sources examples tests extensions/*/examples extensions/*/tests | while read -r source; do
     # Compiling prost takes too long for CI, so the extended system tests lint the projects that need it.
-    case $source in examples/templates/rust/* | examples/shop/rust/* | examples/users/rust/* | tests/system/rust/*) continue ;; esac
+    case $source in examples/templates/rust/* | examples/shop/rust/* | examples/users/rust/*) continue ;; esac
+    case $source in tests/system/rust/* | tests/system/accounts/*) continue ;; esac
 
     if [ "${source##*/}" = build.rs ]; then
         clippy "$source"
