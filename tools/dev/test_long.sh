@@ -179,7 +179,7 @@ long_sanitizers() {
 
 long_upgrade() {
     local -x LOCKSTEP_FULL=1
-    local file
+    local file extension
     ensure build test typescript node system migrate prost soak
     built || return
     check "data of every format, and its migration" system_python tests/system/test_formats.py
@@ -189,8 +189,12 @@ long_upgrade() {
     check "upgrade from the last release: kv" system_python tests/system/test_upgrade.py Kv Addresses
     check "upgrade from the last release: a gRPC service" system_python tests/system/test_upgrade.py Service
     check "upgrade from the last release: an overload" system_python tests/system/test_upgrade_overload.py
+
     for file in extensions/*/tests/system/test_*_upgrade.py; do
-        [ ! -f "$file" ] || check "upgrade from the last release: ${file%%/tests/*}" system_python "$file"
+        [ -f "$file" ] || continue
+        extension=$(cut -d / -f 2 <<<"$file")
+        "${regression_preparations[$extension]:-true}" || continue
+        check "upgrade from the last release: $extension" system_python "$file"
     done
 }
 
@@ -198,7 +202,7 @@ long_upgrade() {
 declare -A regression_preparations=()
 
 long_regressions() {
-    local file
+    local file extension
     ensure build test typescript node system soak prost
     built && check "build: bench_delay" compile_quick enabled tests/bench/bench_delay || return
     check "the releases: build" system_python -m harness.comparison || return
