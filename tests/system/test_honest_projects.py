@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The previous release's templates and tutorial in C, C++ and Rust, with that release and with this build. See
+"""The previous release's templates and tutorial in C and C++, with that release and with this build. See
 harness/comparison.py."""
 
 from harness import network, projects
