@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The extended suite `regressions`: the previous release's template and tutorial in Go."""
+"""The extended suite `regressions`: the previous release's template in Go."""
 
 from harness import go, network, projects
 from harness.case import main
