@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The previous release's templates and tutorial in C and C++, with that release and with this build. See
+"""The previous release's templates and tutorial in C, C++ and Rust, with that release and with this build. See
 harness/comparison.py."""
 
-from harness import network, projects
+from harness import network, projects, rust
 from harness.case import main
 from harness.comparison import use
 from harness.projects import BANK, SEATS
+from test_tutorial import Translation
 
 
 class TemplatesInC(projects.Template):
@@ -37,6 +38,32 @@ class TutorialInCpp(projects.Tutorial):
     @use()
     def test_every_page(self):
         self.follow_pages()
+
+
+class WithCargo:
+    def toolchain(self):
+        self.old_file("examples/templates/rust")
+        return self.enterContext(rust.with_prost())
+
+
+class TemplateInRust(WithCargo, projects.Template):
+    def build(self, command):
+        self.record_success(command)  # with the project's own copy of the library
+        self.replace_library("lockstep-state", self.release.source / "sdk/rust")
+        self.succeed(command)
+        self.record_success("cargo test")
+
+    @use()
+    def test_a_managed_service(self):
+        self.try_template("--rust", "Cargo.toml", [*BANK, "list account"])
+
+
+class TutorialInRust(WithCargo, Translation, projects.Tutorial):
+    guide = "docs/rust.md"
+
+    @use()
+    def test_the_pages_with_code(self):
+        self.follow_pages("[1-5]-*.md")
 
 
 if __name__ == "__main__":

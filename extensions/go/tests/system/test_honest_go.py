@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The extended suite `regressions`: the previous release's template in Go."""
+"""The extended suite `regressions`: the previous release's template and tutorial in Go."""
 
 from harness import go, network, projects
 from harness.case import main
 from harness.comparison import Changed, Side, use
+from test_tutorial import Translation
 
 NEWER_GRPC = Changed(
     "0.6.0",
@@ -29,6 +30,14 @@ class Template(WithGo, projects.Template):
     @use(NEWER_GRPC)
     def test_a_managed_service(self):
         self.try_template("--go", "demo.go demo.proto", [*projects.BANK, "list account"])
+
+
+class Tutorial(WithGo, Translation, projects.Tutorial):
+    guide = "extensions/go/docs/tutorial.md"
+
+    @use()
+    def test_the_pages_with_code(self):
+        self.follow_pages("[1-5]-*.md")
 
 
 if __name__ == "__main__":
