@@ -26,6 +26,7 @@ case $flags in *-fsanitize=*) shared="$shared -fno-sanitize-recover=all" ;; esac
 case $flags in *-fsanitize=*undefined*) flags="$flags -fno-sanitize=vptr" ;; esac
 # C++ already rejects these mistakes, such as a handler with the wrong signature.
 strict_c='-Werror=incompatible-pointer-types -Werror=int-conversion -Werror=implicit-function-declaration'
+compilers_max=4 # at a time, because each can need 500 MB, and a container may see more CPUs than it has memory for
 
 refuse() {
     printf '%s' "$*" >"$work/why"
@@ -253,15 +254,39 @@ generate_c() {
     done
 }
 
-# The same for protobuf's own library, which already contains the well-known types.
+# in_parallel COPIES COMMAND... - Ctrl-C ends the parts of a pipeline, whereas background jobs would ignore it.
+in_parallel() {
+    copies=$1
+    shift
+    if [ "$copies" -gt 1 ]; then "$@" >&2 | in_parallel $((copies - 1)) "$@"; else "$@"; fi
+}
+
+# compile_unclaimed COUNT:SOURCE... - compile the sources that no parallel call has claimed.
+compile_unclaimed() {
+    for job; do
+        count=${job%%:*}
+        mkdir "$work/$count.claimed" 2>/dev/null || continue
+        reuse "cxx-$descriptors_key" compile_cxx "$work/${job#*:}"
+    done
+}
+
+# Generate and compile the code for protobuf's own library, which already contains the well-known types.
 generate_cxx() {
+    jobs=
     for file in $proto_files; do
         file=${file%.proto}
         case $file in google/protobuf/*) continue ;; esac
         count=$((count + 1))
         protoc --descriptor_set_in="$work/descriptors" --cpp_out="$work" "$file.proto"
-        reuse "cxx-$descriptors_key" compile_cxx "$work/$file.pb.cc"
+        jobs="$jobs $count:$file.pb.cc"
     done
+
+    # A published API imports a dozen files, and each takes seconds.
+    processors=$(nproc)
+    in_parallel $((processors < compilers_max ? processors : compilers_max)) compile_unclaimed $jobs
+
+    # A pipeline has only the exit status of its last part.
+    for job in $jobs; do [ -f "$work/${job%%:*}.o" ] || exit 1; done
 }
 
 # ---- compile_MODE_LANGUAGE SOURCE -o OBJECT ----

@@ -3,6 +3,7 @@
 variable MACHINE_MISTAKE names."""
 
 import json
+import os
 import pathlib
 import re
 import shlex
@@ -970,6 +971,31 @@ class Services(KitCase):
         )
         for result, words in zip(out.splitlines(), ("name must have", '"cents":"5"', "is malformed"), strict=True):
             self.assertIn(words, result)
+
+    def test_generated_cxx_files_are_compiled_together_and_each_can_fail_the_build(self):
+        self.file("a.proto").write_text('syntax = "proto3"; import "b.proto";')
+        self.file("b.proto").write_text('syntax = "proto3";')
+        self.file("main.cpp").write_text('#include "a.pb.h"\n')
+        self.file("c++").write_text("""#!/bin/sh
+            [ "$1" != --version ] || exit 0
+            for word; do case $word in *.cc | *.cpp) source=${word##*/} ;; esac; done
+            echo "$source" >>started
+            until [ "$(wc -l <started)" -ge 2 ]; do sleep 0.05; done
+            [ "$source" != "$FAILING" ] || exit 1
+            while [ "$1" != -o ]; do shift; done
+            touch "$2"
+            """)
+        self.file("c++").chmod(0o755)
+
+        for failing in ("a.pb.cc", "b.pb.cc"):
+            self.file("started").write_text("")
+            # nproc prints OMP_NUM_THREADS.
+            variables = {"PATH": f"{self.directory}:{os.environ['PATH']}", "OMP_NUM_THREADS": "2", "FAILING": failing}
+            command = [settings.PROGRAM, "machine", "build", "main.cpp", "a.proto"]
+            code, _, errors = process.run(command, settings.timeout(60), variables, self.directory)
+
+            self.assertEqual(code, 1, errors)
+            self.assertCountEqual(self.file("started").read_text().split(), ["a.pb.cc", "b.pb.cc"])
 
     @full_length_only
     def test_a_machine_in_cxx_uses_protobufs_library_and_can_be_upgraded(self):
