@@ -3,6 +3,7 @@
  * Thread: the state machine thread. */
 #include "statemachine/comparison/comparison.h"
 
+#include <inttypes.h>
 #include <stdlib.h>
 #include <xxhash.h>
 
@@ -248,8 +249,19 @@ static void comparison_report_adopted_tables(const struct comparison *comparison
  * it was reverted. Only the author can tell, so a script continues. */
 static void comparison_report_inheritance(const struct comparison *comparison, struct findings *findings)
 {
-    const char *text = comparison->misreadings.inheritance.text;
-    if (text[0] != 0 && !comparison->versions.is_rollback) findings_add(findings, FINDING_DRAWBACK, "%s", text);
+    if (comparison->versions.is_rollback) return;
+
+    for (const struct type_pair *pair = comparison->pairs.first; pair != nullptr; pair = pair->next)
+        for (size_t i = 0; i < pair->field_count; i++) {
+            const struct field_pair *field = &pair->fields[i];
+            if (field->first_inheriting_key[0] == 0) continue;
+
+            findings_add(findings, FINDING_DRAWBACK,
+                         "the new field %.*s.%.*s already has values, as in %s; if they belong to a deleted field, "
+                         "give the new one another number than %" PRIu32,
+                         SLICE_WHOLE(pair->new_name), SLICE_WHOLE(field->new.name), field->first_inheriting_key,
+                         field->number);
+        }
 }
 
 /* Nothing can tell a new name from a new meaning, so the operator hears of that assumption. */

@@ -3,7 +3,6 @@
  * Source: the protobuf project's encoding document. */
 #include "statemachine/comparison/misreadings.h"
 
-#include <inttypes.h>
 #include <sys/param.h>
 #include <xxhash.h>
 
@@ -187,15 +186,11 @@ static void field_report(const struct examined_field *at, enum suspicion kind)
 
 static void field_note_inheritance(const struct examined_field *at)
 {
-    struct finding *inheritance = &at->misreadings->inheritance;
+    struct field_pair *field = at->field;
     const struct examined_row *row = at->misreadings->row;
-    if (inheritance->text[0] != 0 || row->stage == ROW_AFTER_CONVERT || at->pair->old_name.size == 0) return;
+    if (field->first_inheriting_key[0] != 0 || row->stage == ROW_AFTER_CONVERT || at->pair->old_name.size == 0) return;
 
-    text_format(inheritance->text, sizeof inheritance->text,
-                "the new field %.*s.%.*s already has values, as in %.*s; if they belong to a deleted field, give the "
-                "new one another number than %" PRIu32,
-                SLICE_WHOLE(at->pair->new_name), SLICE_WHOLE(at->field->new.name), SLICE_SHOWN(row->key),
-                at->field->number);
+    text_printable(field->first_inheriting_key, sizeof field->first_inheriting_key, row->key.data, row->key.size);
 }
 
 static void field_report_unreadable(const struct examined_field *at)

@@ -39,9 +39,6 @@ struct misreadings {
     struct misreading items[MISREADINGS_MAX];
     size_t count, converted_count;
     struct finding omission; /* the first thing that could not be compared; "" = there is none */
-    /* The first readable value that an added field finds in a row; "" = there is none. Some older version has stored
-     * it, either in the same field or in a deleted one. */
-    struct finding inheritance;
 
     const struct examined_row *row;
     struct lockstep_wire_field item; /* that is being examined; all zero for a field that is absent */

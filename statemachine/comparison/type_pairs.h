@@ -52,6 +52,9 @@ struct field_pair {
         uint64_t message, count;
         struct lockstep_wire_field last;
     } usage;
+    /* The key of the first row in which an added field finds a value; "" = there is none. Some older version has stored
+     * it, either in the same field or in a deleted one. */
+    char first_inheriting_key[80];
 };
 
 struct type_pair {

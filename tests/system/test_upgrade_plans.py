@@ -221,6 +221,15 @@ class Rows(PlanCase):
         copying = self.version('-DCONVERTED="a"', text="string nickname = 1;")
         self.assertIn("t.Row.nickname already has values", self.upgrade(copying))
 
+    def test_a_field_that_returns_to_its_values_does_not_hide_a_reused_number(self):
+        first = self.version(text="string color = 1; string password = 2;")
+        self.start(first)
+        self.put(first, 'color: "red" password: "secret"')
+        self.upgrade(self.version(text=""))
+
+        plan = self.upgrade(self.version(text="string color = 1; string nickname = 2;"))
+        self.assertEqual(re.findall(r"the new field (\S+) already has values", plan), ["t.Row.color", "t.Row.nickname"])
+
     def test_the_rollback_of_a_halted_release_sees_the_rows_that_no_snapshot_has(self):
         old, bad = self.version(text="int64 a = 1;"), Version(self.built(), "sint64 a = 1;", package="bad")
         self.start(old, sections={"runner": {"on_fault": "stop"}})
