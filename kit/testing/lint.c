@@ -112,7 +112,8 @@ static const struct {
 enum { RUNTIMES = sizeof runtimes / sizeof runtimes[0] };
 
 /* Variables that compilers add, and protoc. */
-#define COMPILER_VARIABLES "completed.* __* DW.ref.* _ZStL8__ioinit _ZGV* *_2eproto* *_default_instance_*"
+#define COMPILER_VARIABLES                                                                                             \
+    "completed.* __* DW.ref.* _ZStL8__ioinit _ZGV* *_2eproto* *_default_instance_* *_break_this_code_default_*"
 /* The source files that protoc generates. */
 #define GENERATED_FILES "*.pb.cc"
 /* What state.hpp keeps between calls, which affects no result. */
@@ -270,7 +271,7 @@ static bool elf_is_variable(const struct version_file *file, const Elf64_Sym *sy
  * extension, and the generated code contains the descriptor, in which the extended message follows that name. */
 static bool symbol_is_proto_extension(const struct version_file *file, const char *symbol)
 {
-    enum { NAME_TAG = 0x0a, EXTENDEE_TAG = 0x12, ONE_BYTE_LENGTH_MAX = 127 };
+    enum { NAME_TAG = 0x0a, EXTENDEE_TAG = 0x12, NUMBER_TAG = 0x18, ONE_BYTE_LENGTH_MAX = 127 };
     if (strncmp(symbol, "_ZN", 3) != 0) return false;
 
     /* Each part of the mangled name has its length first, as in _ZN6google3api4httpE. */
@@ -290,11 +291,14 @@ static bool symbol_is_proto_extension(const struct version_file *file, const cha
     const size_t field_bytes =
         (size_t)snprintf(field, sizeof field, "%c%c%.*s%c", NAME_TAG, (int)bytes, (int)bytes, name, EXTENDEE_TAG);
 
-    /* Unlike the second field of other descriptors, the name of the extended message begins with a dot. */
+    /* The name of the extended message begins with a dot. So does a method's request, but no number follows that. */
     const uint8_t *end = file->bytes + file->count;
     for (const uint8_t *at = file->bytes; (at = memmem(at, (size_t)(end - at), field, field_bytes)) != NULL;) {
         at += field_bytes;
-        if (end - at >= 2 && at[1] == '.') return true;
+        if (end - at < 2 || at[1] != '.') continue;
+
+        const size_t extendee_bytes = 1 + (size_t)at[0]; /* with its length */
+        if (extendee_bytes < (size_t)(end - at) && at[extendee_bytes] == NUMBER_TAG) return true;
     }
     return false;
 }

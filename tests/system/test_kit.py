@@ -907,6 +907,10 @@ class Services(KitCase):
         )
         self.assertIn("MyShop/Folow is not in the descriptors", self.build_changed(("c", "/Follow", "/Folow"), code=2))
 
+    def test_check_names_a_variable_of_cxx_that_has_the_name_of_a_method(self):
+        self.build_changed(("c", "\nstatic ", '\nint deposits __asm__("_ZN5calls7DepositE");\nstatic '))
+        self.assertIn("_ZN5calls7DepositE", self.machine("check my_shop.so"))
+
     def test_a_mistake_in_the_proto_file_gets_advice(self):
         self.assertIn(
             'import "google/protobuf/',
