@@ -146,7 +146,8 @@ class Release(Case):
         tree, folder = pathlib.Path(self.directory, "tree"), pathlib.Path(self.directory)
         programs.git(folder, "clone", settings.SOURCE, tree)
         (tree / "stray").touch()
-        self.assertIn("the checkout has changes", succeed(tree / "dev", "release", code=2))
+        code, _, errors = process.run([tree / "dev", "release"], seconds=600)  # with the PATH that has Node.js 26
+        self.assertEqual((code, "the checkout has changes" in errors), (2, True), errors)
         (tree / "stray").unlink()
         say(programs.run(tree / "dev", "release").rpartition("\n\n")[2])
         made, version = tree / "build/release", programs.run(tree / "tools/dist/version.py").strip()
