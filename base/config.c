@@ -468,14 +468,14 @@ static int parse_pair(struct parser *p)
 
     skip_blanks(p);
     if (peek(p) == '.') return fail(p, "dotted keys are not supported; write the key under a [table] header");
-    if (peek(p) != '=') return fail(p, "no = after the key '%.*s'; write key = value", SLICE_WHOLE(name.word));
+    if (peek(p) != '=') return fail(p, "no = after the key '%.*s'; write key = value", SLICE_SHOWN(name.word));
     p->at++;
     skip_blanks(p);
 
     const struct config_value *earlier = find_named(p->table, name.word);
     if (earlier != NULL) {
         return fail_at(p, name.place, "'%.*s' is already set in line %u; keep only one of the two",
-                       SLICE_WHOLE(name.word), earlier->key_place.line);
+                       SLICE_SHOWN(name.word), earlier->key_place.line);
     }
 
     struct config_value *value;
@@ -492,7 +492,7 @@ static int enter_table(struct parser *p, struct config_value *table, const struc
     struct config_value *below = find_named(table, name->word);
     if (below != NULL && below->type != CONFIG_TABLE) {
         return fail_at(p, name->place, "'%.*s' is already %s in line %u; choose another name for the table",
-                       SLICE_WHOLE(name->word), config_type_name(below->type), below->key_place.line);
+                       SLICE_SHOWN(name->word), config_type_name(below->type), below->key_place.line);
     }
 
     if (below == NULL) {
@@ -532,8 +532,8 @@ static int parse_header(struct parser *p)
 
     /* [a.b] creates `a` implicitly, and [a] may still follow once. */
     if (table->as.children.by_header) {
-        return fail_at(p, opened, "the table [%s] is already in line %u; put all its keys there", table->key,
-                       table->place.line);
+        return fail_at(p, opened, "the table [%.*s] is already in line %u; put all its keys there",
+                       SLICE_SHOWN(slice_of(table->key)), table->place.line);
     }
 
     table->as.children.by_header = true;

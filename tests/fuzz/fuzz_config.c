@@ -42,7 +42,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         lk_assert(config == NULL);
         lk_assert(strncmp(error.text, "fuzz:", 5) == 0);
         lk_assert(strchr(error.text, '\n') == NULL);
-        lk_assert(strstr(error.text, "; ") != NULL || strlen(error.text) == CONFIG_ERROR_BYTES - 1);
+        lk_assert(strstr(error.text, "; ") != NULL);
     }
     return 0;
 }

@@ -89,6 +89,24 @@ TEST(reader_of_the_tree_complains_in_the_same_form)
     config_close(config);
 }
 
+TEST(error_about_a_long_name_keeps_its_advice)
+{
+    static const char *const around[][4] = {{"", "\n#", "", "; write key = value"},
+                                            {"", " = 1\n", " = 2", "; keep only one of the two"},
+                                            {"", " = 1\n[", "]", "; choose another name for the table"},
+                                            {"[", "]\n[", "]", "; put all its keys there"}};
+    char name[CONFIG_ERROR_BYTES] = "", text[3 * sizeof name];
+    memset(name, 'k', sizeof name - 1);
+
+    for (size_t i = 0; i < sizeof around / sizeof *around; i++) {
+        struct config *config = NULL;
+        struct config_error error;
+        snprintf(text, sizeof text, "%s%s%s%s%s", around[i][0], name, around[i][1], name, around[i][2]);
+        ck_assert_int_eq(config_parse("sample.toml", text, strlen(text), &config, &error), LOCKSTEP_EINVAL);
+        ck_assert_ptr_nonnull(strstr(error.text, around[i][3]));
+    }
+}
+
 TEST(file_is_read_and_one_that_cannot_be_read_is_named)
 {
     char path[] = "/tmp/lockstep-config-XXXXXX";
