@@ -144,9 +144,12 @@ TEST_LOOP(leftover_that_learns_of_its_move_waits_immediately_and_after_a_restart
     ck_assert_int_eq(move_to_port(cluster, leftover, NEW_PORT), 0);
     ck_assert(cluster_start(cluster, leftover));
 
-    /* The others still have the old address in their files, and so deliver the entry of the move. */
-    for (unsigned us = 0; us < 500000 && !node_may_be_copy(cluster_node(cluster, leftover)); us++)
-        cluster_run(cluster, CLUSTER_MS / 100);
+    /* The others still have the old address in their files, and so deliver the entry of the move. They take turns with
+     * the leftover, because their next message would count as a new dial. */
+    for (unsigned turn = 0; turn < 5000 && !node_may_be_copy(cluster_node(cluster, leftover)); turn++) {
+        for (unsigned k = 0; k < 3; k++) cluster_pause(cluster, k, (k == leftover) == (turn % 2 == 0));
+        cluster_run(cluster, CLUSTER_MS);
+    }
     ck_assert(node_may_be_copy(cluster_node(cluster, leftover)));
 
     for (unsigned k = 0; k < 3; k++)
