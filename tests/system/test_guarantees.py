@@ -282,7 +282,7 @@ class Managed(MachineCase):
             shutil.rmtree(node.data)
             node.start()
             node.status_now()
-            cluster.change("replace", node.name)
+            cluster.change("replace", node.name, leader=kept)
 
         self.wait_level()
         self.assertEqual([host_of(node) for node in cluster.nodes], [kept.name] * 3)

@@ -94,11 +94,6 @@ def start_faulty(cluster, durability="fsync", steady=False):
     return cluster.start()
 
 
-def without_retries(errors):
-    """A command says that it is still trying whenever the host stalls for a second."""
-    return re.sub(r"(?m)^lockstep: [\w ]+: still trying: .*\n", "", errors)
-
-
 class MachineCase(Case):
     nodes = None
 
@@ -111,7 +106,7 @@ class MachineCase(Case):
             self.command(*words, to=to), seconds=settings.timeout(140), **options
         )
         self.assertEqual(ended, code, out + errors)
-        return out + without_retries(errors)
+        return out + process.without_retries(errors)
 
     def json(self, *words, **options):
         """The last object that the command prints."""
@@ -618,7 +613,7 @@ class Backups(MachineCase):
             [settings.PROGRAM, "backup", "verify", self.backup, *words], settings.timeout(60), self.node.environment
         )
         self.assertEqual(ended, code, out + errors)
-        return out + without_retries(errors)
+        return out + process.without_retries(errors)
 
     def test_verify_restores_the_snapshot_only_on_request_and_compares_its_hash(self):
         self.start(1, storage={"snapshot_age": "1s"})

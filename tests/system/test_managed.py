@@ -13,7 +13,7 @@ import subprocess
 
 from harness import process, settings
 from harness.case import main, say
-from test_machine import MachineCase, build, metric, metric_lines, sha256, without_retries
+from test_machine import MachineCase, build, metric, metric_lines, sha256
 from test_readers import readers_of
 
 OVER_QUOTA = 1007
@@ -189,7 +189,7 @@ class Listing(ManagedCase):
         lister = self.background(self.command("state", "list"), stderr=subprocess.PIPE)
         lister.stdout.readline()
         lister.stdout.close()
-        self.assertEqual((lister.wait(settings.timeout(30)), without_retries(lister.stderr.read())), (0, ""))
+        self.assertEqual((lister.wait(settings.timeout(30)), process.without_retries(lister.stderr.read())), (0, ""))
 
     def test_unprintable_bytes_are_escaped_and_long_values_are_shortened(self):
         node = self.start()

@@ -479,13 +479,17 @@ class Cluster:
             seconds=seconds + 20,
         )
 
-    def change(self, *words):
+    def change(self, *words, leader=None):
         """Run a `lockstep member` command that must succeed, and return its output. A leader refuses a change while a
-        stalled member is not heard, so wait until that refusal ends."""
+        stalled member is not heard, so wait until that refusal ends.
+        leader: the only node that may make this change; it gets leadership back after a stall."""
 
         def decided():
+            if leader:
+                self.hand_over(leader)
             code, out, errors = self.member(*words)
-            return None if code == 5 and "is unreachable" in errors else (code, out, errors)
+            is_deposed = leader and "`lockstep leader transfer`" in errors and self.leader() is not leader
+            return None if code == 5 and ("is unreachable" in errors or is_deposed) else (code, out, errors)
 
         code, out, errors = until(
             decided, settings.timeout(60), lambda: f"every member is heard for {words}\n{self.tails()}"

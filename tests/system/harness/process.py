@@ -3,6 +3,7 @@
 
 import os
 import pathlib
+import re
 import signal
 import subprocess
 
@@ -94,6 +95,11 @@ def run_through_stalls(command, *arguments, **options):
         return run(command, *arguments, **options)
     timeout = [] if "--timeout" in command else ["--timeout", f"{settings.timeout(10)}s"]
     return until(status, settings.timeout(30), "the election ends")
+
+
+def without_retries(errors):
+    """A command says that it is still trying whenever the host stalls for a second."""
+    return re.sub(r"(?m)^lockstep: [\w ]+: still trying: .*\n", "", errors)
 
 
 def end(popen, seconds=settings.timeout(30)):

@@ -43,4 +43,4 @@ class Watched:
 
     def call(self, *words):
         _, out, errors = process.run([settings.PROGRAM, *words, "--to", self.endpoint, "--timeout", "30s"])
-        return (out + errors).strip()
+        return (out + process.without_retries(errors)).strip()
