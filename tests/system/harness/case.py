@@ -27,7 +27,8 @@ def full_length_only(test):
 
 
 class Case(unittest.TestCase):
-    def restart_hang_timer(self):
+    @staticmethod
+    def restart_hang_timer():
         """If the test hangs from now on, print the stack of every thread and exit."""
         if not settings.FULL:
             faulthandler.dump_traceback_later(settings.HANG_SECONDS, exit=True)

@@ -2,10 +2,12 @@
 """Cargo with Debian's compiler and Debian's prost, so that no test needs crates.io."""
 
 import contextlib
+import faulthandler
 import fcntl
 import os
 
 from harness import settings
+from harness.case import Case
 from harness.guides import guide_blocks
 
 PATH = f"{settings.BUILD}:/usr/bin:{os.environ['PATH']}"  # Debian's compilers come before those of rustup
@@ -22,6 +24,10 @@ def with_prost():
     home.mkdir(exist_ok=True)
 
     with open(home / "lock", "w", encoding="utf-8") as lock:
+        # Waiting for other tests is no hang.
+        faulthandler.cancel_dump_traceback_later()
         fcntl.flock(lock, fcntl.LOCK_EX)
+        Case.restart_hang_timer()
+
         (home / "config.toml").write_text(DEBIAN_CRATES)
         yield {"PATH": PATH, "CARGO_HOME": str(home), "CARGO_TARGET_DIR": str(home / "target")}
