@@ -125,6 +125,18 @@ def machines(directory):
     return found
 
 
+def writers_to(file):
+    """Return the pids of the processes whose standard output is this file."""
+    found = []
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        try:
+            if file.samefile(f"/proc/{pid}/fd/1"):
+                found.append(int(pid))
+        except OSError:  # the process has just ended, or is another user's
+            pass
+    return found
+
+
 def resident_bytes(pid, with_files=True):
     """with_files: whether the pages of mapped files count, which the kernel may take back."""
     fields = ("VmRSS:",) if with_files else ("RssAnon:", "RssShmem:")

@@ -32,6 +32,9 @@ class Guide(GuideCase):
 
     def test_the_guide_shows_how_a_later_turn_replies(self):
         self.follow(steps("extensions/entities/docs/replies.md"))
+        # Without its cluster, the worker in the background would keep trying for ever.
+        log = pathlib.Path(self.directory, "worker.log")
+        until(lambda: not process.writers_to(log), settings.timeout(30), log.read_text)
         self.stop_local()
         for quoted in code_blocks("extensions/entities/docs/replies.md", "c"):
             self.assertIn(quoted, (settings.SOURCE / "extensions/entities/examples/tickets/tickets.c").read_text())
