@@ -10,7 +10,6 @@ import json
 import os
 import pathlib
 import re
-import resource
 import shlex
 import shutil
 import signal
@@ -448,11 +447,7 @@ class OwnJson(ExportCase):
 
     def test_a_failed_or_interrupted_export_leaves_nothing(self):
         self.write('row/a|{"text":"%s"}' % ("x" * 10000))
-        limited = self.background(
-            self.command(*self.words),
-            stderr=subprocess.PIPE,
-            preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (5000, 5000)),
-        )
+        limited = self.background(["prlimit", "--fsize=5000", *self.command(*self.words)], stderr=subprocess.PIPE)
         self.assertRegex(limited.communicate()[1], "cannot write .*: File too large")
         self.assertEqual((limited.returncode, self.leftovers()), (1, []))
 
