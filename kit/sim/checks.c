@@ -749,8 +749,7 @@ void checks_after_iteration(struct member *m)
 
     if (m->host.node->counters.state_differs != 0) machine_changes_check_alarm(m);
     machine_changes_check_replay(m);
-    if (node_lacks_majority(m->host.node))
-        world_violated(m->world, "A36: n%u rejects calls, although a majority can agree on a state", m->i + 1);
+    machine_changes_check_majority(m);
     if (sim_disk_powered(m->host.disk)) check_node_tables(m);
 
     m->world->counts[COUNT_STATE_TRANSFERS] += m->host.node->counters.state_transfers - m->seen.state_transfers;

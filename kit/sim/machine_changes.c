@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine_changes.c - the committed machine changes, as read from the entries, and the checks that depend on them
- * (A14 to A17, A24, L7). A machine change may be about a command that a replica has applied already, as long as no
+ * (A14 to A17, A24, A36, L7). A machine change may be about a command that a replica has applied already, as long as no
  * client has seen a result. The truth then forgets the commands from there on. A state machine is outdated until its
  * node knows that machine change: the checks ignore what such a state machine applies, but not what its node tells
  * clients.
@@ -257,4 +257,21 @@ void machine_changes_check_replay(struct member *m)
     const bool has_reached_goal = node_machine_status(&node->apply)->hash_index >= replay->goal;
     if (has_reached_goal && node->machine->child->base.index == replay->base && node->counters.state_differs == 0)
         world_violated(m->world, "A24: n%u's replay differs, and the node raises no alarm", m->i + 1);
+}
+
+void machine_changes_check_majority(struct member *m)
+{
+    struct world *world = m->world;
+    const struct node *node = m->host.node;
+
+    /* A build below this level cannot report that it will be repaired. */
+    constexpr uint32_t STAYS_STOPPED_FORMAT_LEVEL = 700;
+    const bool expects_repair =
+        !node->apply.stays_stopped && node->options.build.levels.max >= STAYS_STOPPED_FORMAT_LEVEL;
+    world->has_lost_vote |= node_state_differs(&node->apply) && !expects_repair;
+
+    /* Without that vote, only the voters that have never diverged are sure to agree. */
+    const bool have_most_diverged = (unsigned)__builtin_popcount(world->diverged) > world->plan.listed / 2;
+    if (node_lacks_majority(node) && !(world->has_lost_vote && have_most_diverged))
+        world_violated(world, "A36: n%u rejects calls, although a majority can agree on a state", m->i + 1);
 }

@@ -79,8 +79,8 @@ void world_node_options(const struct member *m, struct node_options *options)
                              m->world->admin.has_new_build ? plan->next_format_level : plan->format_level}},
         .call_timeout_ns = plan->call_timeout_ns != 0 ? plan->call_timeout_ns : 30 * SIM_S,
         .stuck_after_ns = 300 * SIM_S,
-        /* A majority can agree on a state throughout such a run (A36): all injected divergences lead to the same wrong
-         * state, and an odd number of voters cannot split evenly. */
+        /* A majority can agree on a state in such a run, unless a vote is lost by D9 (A36): all injected divergences
+         * lead to the same wrong state, and an odd number of voters cannot split evenly. */
         .trusts_hash = plan->fault_ns[FAULT_MEMBERS] == 0 && plan->listed % 2 == 1,
         .stops_on_fault = plan->stops_on_fault,
     };

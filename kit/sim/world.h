@@ -453,6 +453,7 @@ struct world {
     bool changes_next_reply;
     log_position changed_reply; /* each follower has its own reply to this command; 0 = there is none */
     bool divergence_has_spread; /* a snapshot has carried the divergence to a replica that counts for a majority */
+    bool has_lost_vote;         /* a diverged replica has counted for no state (D9) */
     unsigned diverged;          /* a bit for each node that has ever had a diverged state */
     struct admin admin;
     struct known_change *machine_changes;
@@ -725,8 +726,9 @@ unsigned machine_changes_version(const struct world *world, log_position positio
 bool machine_changes_outdate(const struct member *m, log_position position);
 void machine_changes_check_given(const struct member *m, unsigned version, const struct lockstep_command *command);
 void machine_changes_check_answer(struct world *world, uint64_t session, uint64_t seq, const struct reply *answer);
-void machine_changes_check_alarm(struct member *m);  /* the node has reported that replicas differ */
-void machine_changes_check_replay(struct member *m); /* after each loop iteration (A24) */
+void machine_changes_check_alarm(struct member *m);    /* the node has reported that replicas differ */
+void machine_changes_check_replay(struct member *m);   /* after each loop iteration (A24) */
+void machine_changes_check_majority(struct member *m); /* after each loop iteration (A36) */
 
 /* checks.c */
 #define SIM_KEPT_NS (60 * SIM_S) /* entities keep results and idempotency keys at least so long */
