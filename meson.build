@@ -4,7 +4,7 @@ project(
   'lockstep',
   'c',
   'cpp',
-  version: '0.7.0',
+  version: '0.8.0-dev',
   license: 'Apache-2.0',
   meson_version: '>=1.0.0',
   default_options: [

@@ -49,12 +49,12 @@ def scenarios(sender: str, is_proxy: bool) -> list[Scenario]:
         Scenario(
             100_000,
             functools.partial(start_bank, is_proxy=is_proxy),
-            [Row(f"gRPC with mTLS, {sender}", "call", over_grpc, prints_items=False, is_new=is_proxy)],
+            [Row(f"gRPC with mTLS, {sender}", "call", over_grpc, prints_items=False)],
         ),
         Scenario(
             2000,
             functools.partial(write_requests, is_proxy=is_proxy),
-            [Row(f"HTTP with mTLS, {sender}", "call", over_http, prints_items=False, is_new=is_proxy)],
+            [Row(f"HTTP with mTLS, {sender}", "call", over_http, prints_items=False)],
         ),
     ]
 

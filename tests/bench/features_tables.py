@@ -24,8 +24,8 @@ def selection_rows(name: str, words: str, parameters: str) -> list[Row]:
     command = repeated(f"lockstep list {words} --count {PAGE_ROWS}")
     request = f'{CURL} --fail-early --write-out "\\n" "{ROWS_URL}&count={PAGE_ROWS}&{parameters}"'
     return [
-        Row(f"`list`, {PAGE_ROWS} rows by {name}", "run", command, RUNS, is_new=True),
-        Row(f"HTTP, {PAGE_ROWS} rows by {name}", "call", request, SELECTIONS, is_new=True),
+        Row(f"`list`, {PAGE_ROWS} rows by {name}", "run", command, RUNS),
+        Row(f"HTTP, {PAGE_ROWS} rows by {name}", "call", request, SELECTIONS),
     ]
 
 
@@ -92,8 +92,8 @@ def lose_changes(bench: Workbench) -> None:
     forget_events(bench)
 
 
-def insert_row(name: str, is_new: bool) -> Row:
-    return Row(name, "row", "lockstep propose - <commands", prints_items=False, is_new=is_new)
+def insert_row(name: str) -> Row:
+    return Row(name, "row", "lockstep propose - <commands", prints_items=False)
 
 
 def upgrade_row(name: str, words: str) -> Row:
@@ -107,11 +107,11 @@ SCENARIOS = [
         200_000,
         fill_indexed_table,
         [
-            Row("`list --export --out`", "row", EXPORT, is_new=True),
+            Row("`list --export --out`", "row", EXPORT),
             *selection_rows("a prefix", "row/00000000", "prefix=[00000000-00000199]"),
             *selection_rows("an index", "row --by text --from 0a", "index=text&from=[100-299]a"),
-            Row("`list --by`, all rows", "row", "lockstep list row --by text", is_new=True),
-            Row("HTTP, all rows by an index", "row", browse_over_http, prints_items=False, is_new=True),
+            Row("`list --by`, all rows", "row", "lockstep list row --by text"),
+            Row("HTTP, all rows by an index", "row", browse_over_http, prints_items=False),
         ],
     ),
     Scenario(
@@ -130,17 +130,15 @@ SCENARIOS = [
             upgrade_row("the same upgrade with `--force`", "$VERSION_2 --force"),
         ],
     ),
-    Scenario(100_000, functools.partial(start_for_inserts, has_feed=False), [insert_row("inserts", is_new=False)]),
-    Scenario(
-        100_000, functools.partial(start_for_inserts, has_feed=True), [insert_row("inserts with a feed", is_new=True)]
-    ),
+    Scenario(100_000, functools.partial(start_for_inserts, has_feed=False), [insert_row("inserts")]),
+    Scenario(100_000, functools.partial(start_for_inserts, has_feed=True), [insert_row("inserts with a feed")]),
     Scenario(
         100_000,
         fill_watched_table,
         [
-            Row("`watch` of a feed", "row", WATCH, is_new=True),
-            Row("`watch -o json` of a feed", "row", f"{WATCH} -o json", is_new=True),
+            Row("`watch` of a feed", "row", WATCH),
+            Row("`watch -o json` of a feed", "row", f"{WATCH} -o json"),
         ],
     ),
-    Scenario(100_000, lose_changes, [Row("`watch --backup` of a feed", "row", CATCH_UP, is_new=True)]),
+    Scenario(100_000, lose_changes, [Row("`watch --backup` of a feed", "row", CATCH_UP)]),
 ]

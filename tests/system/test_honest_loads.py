@@ -6,13 +6,9 @@ import random
 
 from harness import balancers, network, ports, privileges, settings
 from harness.case import main
-from harness.comparison import Changed, Fixed, Side, use
+from harness.comparison import use
 from harness.tally import TallyComparison, burst, doomed, one_by_one, steady
 from harness.waiting import until
-
-LIGHT_LOADS = Fixed(
-    "0.6.0", "Light loads were rejected as an overload beside slow timers or queries, and in bursts between distant"
-)
 
 
 class Bursts(TallyComparison):
@@ -23,7 +19,7 @@ class Bursts(TallyComparison):
         self.idle()
         self.send(commands=burst(client.Add, 500, deadline=2), queries=burst(client.Get, 500, deadline=2))
 
-    @use(LIGHT_LOADS)
+    @use()
     def test_idle_nodes_that_are_far_apart_get_a_burst(self):
         nodes = self.start(round_trip_ms=150)
         everywhere, at_follower = self.connect(*nodes), self.connect(nodes[1])
@@ -91,7 +87,7 @@ class SlowSurroundings(TallyComparison):
 
 
 class SlowNeighbours(TallyComparison):
-    @use(LIGHT_LOADS)
+    @use()
     def test_cheap_commands_run_beside_slow_queries(self):
         leader, *_ = self.start()
         client, reporter = self.connect(leader), self.connect(leader)
@@ -102,7 +98,7 @@ class SlowNeighbours(TallyComparison):
             commands=steady(client.Add, 150, seconds=5, deadline=2),
         )
 
-    @use(LIGHT_LOADS)
+    @use()
     def test_cheap_commands_run_beside_a_slow_timer(self):
         client = self.connect(*self.start())
 
@@ -151,11 +147,12 @@ class LargeCommands(TallyComparison):
         self.send(large=burst(client.Add, 20, padding=padding), small=steady(client.Add, 100, seconds=1))
         self.send(large_replies=burst(client.Get, 20, name="large0/0"))
 
-    @use(Changed("0.6.0", "RESOURCE_EXHAUSTED", "If a call needs more, split its work", sides=(Side.REBUILT,)))
+    @use()
     def test_one_command_writes_very_many_rows(self):
         client = self.connect(*self.start(nodes=1))
 
-        self.send(rows=burst(client.AddMany, 1, times=60_000, deadline=20))
+        # Each row takes two of the 100,000 accesses in a call's budget.
+        self.send(rows=burst(client.AddMany, 1, times=45_000, deadline=20))
 
 
 class BadRequests(TallyComparison):
@@ -174,7 +171,7 @@ class BadRequests(TallyComparison):
             good=steady(client.Add, 20, seconds=5, deadline=2),
         )
 
-    @use(Fixed("0.6.0", "A repeated command that hangs was rehearsed each time, and starved its client's good"))
+    @use()
     def test_the_request_hangs(self):
         self.repeat_after_its_skip("HANG")
 
@@ -217,7 +214,7 @@ class Proxies(TallyComparison):
     def test_nginx_relays_grpc(self):
         self.call_through("nginx for gRPC")
 
-    @use(Fixed("0.6.0", "A node without TLS denied local users who connected through a redirected port."))
+    @use()
     def test_the_firewall_redirects_a_port(self):
         (node,) = self.start(nodes=1)
         port = ports.free_port()

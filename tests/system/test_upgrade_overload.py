@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The extended suite `upgrade`: the last release is upgraded under an overload, while it builds an index.
 
-The plugin, the stubs with their channel files, and the libraries are those of the last release. After every restart,
-each client repeats keys from every earlier step, and must get their first replies. The libraries have certificates,
-because the id of a key depends on its client's name."""
+The stubs with their channel files, and the libraries, are those of the last release. The plugin is of level 600, whose
+build of an index can be held. After every restart, each client repeats keys from every earlier step, and must get their
+first replies. The libraries have certificates, because the id of a key depends on its client's name."""
 
 import json
 import random
@@ -217,7 +217,8 @@ class Overload(Procedure):
 
     def start_with_unfinished_index(self):
         libraries = self.prepare_clients()
-        cluster = self.cluster(machine=str(self.build(self.old, has_owner_index=False)))
+        builder = programs.of_commit(programs.FORMAT_COMMITS[600])
+        cluster = self.cluster(machine=str(self.build(builder, has_owner_index=False)))
         cluster.machine_may_fail = False
         self.admin = cluster.secure(clients="accept")
         identities = [cluster.grant(f"library-{number}", ["read", "write"]) for number in range(len(libraries))]
@@ -229,7 +230,8 @@ class Overload(Procedure):
         for first in range(0, len(rows), 500):
             self.call("Put", {"accounts": rows[first : first + 500]})
 
-        self.deploy(self.build(self.old, has_owner_index=True, step_cost=STEP_COST), "--detach")
+        indexed = self.build(builder, has_owner_index=True, step_cost=STEP_COST)
+        self.deploy(indexed, "--detach", "--confirm", cluster.name)
         self.start_clients(libraries, identities)
         self.goes_on()
 

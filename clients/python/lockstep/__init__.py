@@ -22,7 +22,7 @@ from ._watch import AsyncWatch, Watch
 from ._wire import Bookmark, Command, Consistency, Entity, Event, Page, Reply, Result
 from ._worker import Answer, AsyncJob, AsyncWorker, Job, Worker
 
-__version__ = "0.7.0"
+__version__ = "0.8.0-dev"
 
 __all__ = [
     "Answer",

@@ -41,8 +41,9 @@ FORMAT_COMMITS = {
     400: "a75845cff4122c45e8ec2cdfef9f59c481d80aa8",
     500: "36bfbc72c4cff084006246f26bd7c89835c3b28d",
     600: "0491f5848e8a73c3c3a06ad7024f419351c81254",
+    700: "4d35976e423f3e7d914031cb2a28403e77c706d3",
 }
-RECENT_LEVELS = (400, 500, 600)  # these open without a migration
+RECENT_LEVELS = (400, 500, 600, 700)  # these open without a migration
 
 MIXES = {"LOCKSTEP_MIX_BUILDS": "1"}  # for a node: today's build may be a development build
 

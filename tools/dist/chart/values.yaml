@@ -1,6 +1,6 @@
 # docs/kubernetes.md shows how to install, upgrade, scale and restore.
 
-image: lockstep:0.7.0 # for your own machine, an image FROM this one that has the .so file
+image: lockstep:0.8.0-dev # for your own machine, an image FROM this one that has the .so file
 imagePullSecrets: []
 machine: kv # a shipped machine, or the path of a .so file in the image
 nodes: 3 # of each shard

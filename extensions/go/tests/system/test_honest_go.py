@@ -3,15 +3,8 @@
 
 from harness import go, network, projects
 from harness.case import main
-from harness.comparison import Changed, Side, use
+from harness.comparison import use
 from test_tutorial import Translation
-
-NEWER_GRPC = Changed(
-    "0.6.0",
-    answer="go mod tidy",
-    changelog="Your next `machine build` updates the project's copy of that module, and fails. Then run `go mod tidy`",
-    sides=(Side.REBUILT,),
-)
 
 
 class WithGo:
@@ -23,11 +16,10 @@ class WithGo:
 
 class Template(WithGo, projects.Template):
     def build(self, command):
-        self.record_success(command)
-        self.succeed(f"go mod tidy && {command}")
+        super().build(command)
         self.record_success("go test")
 
-    @use(NEWER_GRPC)
+    @use()
     def test_a_managed_service(self):
         self.try_template("--go", "demo.go demo.proto", [*projects.BANK, "list account"])
 
