@@ -17,7 +17,7 @@ enum { FORMAT_LEVEL_FIRST = 200 };
 /* Every build runs clusters, restores backups and runs runtimes from this level on. */
 enum { FORMAT_LEVEL_OLDEST = 400 };
 /* The levels of the previous release and of this build. A peer must run a build that has FORMAT_LEVEL_MIN (U9). */
-enum { FORMAT_LEVEL_MIN = 600, FORMAT_LEVEL = 700 };
+enum { FORMAT_LEVEL_MIN = 700, FORMAT_LEVEL = 800 };
 /* The numbers between two releases change no layout. With them, tests simulate newer builds in one process. */
 enum { FORMAT_LEVEL_READ_MAX = FORMAT_LEVEL + 99 };
 
