@@ -28,7 +28,7 @@ struct format_levels {
 /* Each row defines NAME_VERSION, the newest layout, and NAME_VERSION_BEFORE, which is written at lower levels. */
 #define FORMAT(name, newest, before) name##_VERSION = (newest), name##_VERSION_BEFORE = (before)
 enum {
-    /* The files of a data directory. STORAGE covers `identity`. The files `lock`,
+    /* The files of a data directory. STORAGE covers `identity`. The files `lock`, `probation-ID`, `yielded-ID`,
      * `crashes` and `backed-up` have no layout: only their existence, size and age matter. plugins/ holds unmodified
      * plugins. audit.log and divergence-INDEX/ are for operators, and no node reads them. */
     FORMAT(STORAGE, 200, 200),       /* storage/directory/identity.c */
@@ -48,7 +48,7 @@ enum {
 
     /* Records that are stored in both kinds of files, and also sent to peers. */
     FORMAT(ENTRY, 700, 200),          /* proto/log/entry.h */
-    FORMAT(CONFIGURATION, 700, 600),  /* storage/configuration.c */
+    FORMAT(CONFIGURATION, 800, 700),  /* storage/configuration.c */
     FORMAT(BOOTSTRAP, 200, 200),      /* storage/directory/identity.c */
     FORMAT(SNAPSHOT_STATE, 400, 400), /* statemachine/runner/snapshots/snapshot.c */
     FORMAT(SESSIONS, 700, 600), /* statemachine/runner/sessions/session_state.c, statemachine/runner/sessions/keys.c */

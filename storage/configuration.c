@@ -10,7 +10,8 @@
  *              112 members, then removed names[64], then a struct machine_record (machine_change.h)
  *                   Version 600 ends with a struct quota_record, which may be all zero. A configuration without
  *                   a quota record, bootstrap_s and key_retention_s has version 200. One whose
- *                   machine change sets has_gone_back has version 700.
+ *                   machine change sets has_gone_back has version 700. One with an incarnation_ns has
+ *                   version 800, and ends with that u64.
  * member         0 id u64   8 role u8   9 priority u8  10 zero[6]
  *               16 name[64]   80 client[272]  352 peer[272]: texts end with a 0 and are padded with zeros */
 #include "storage/configuration.h"
@@ -26,6 +27,7 @@
 
 enum { CONFIGURATION_MAGIC = 0x4743534c /* "LSCG" */, CRC_FROM = 8, VERSION_WITH_QUOTA = 600 };
 enum { VERSION_WITH_BOOTSTRAP_TIME = 600, VERSION_WITH_KEY_RETENTION = 600, VERSION_WITH_DIRECTION = 700 };
+enum { VERSION_WITH_INCARNATION_TIME = 800 };
 
 struct configuration_head {
     uint32_t magic, crc, version, bytes;
@@ -51,7 +53,7 @@ static_assert(sizeof(struct configuration_head) == 112, "as documented");
 static_assert(sizeof(struct member_bytes) == 624, "as documented");
 static_assert(sizeof(struct configuration_head) + RAFT_MEMBERS_MAX * sizeof(struct member_bytes) +
                       sizeof((struct configuration *)0)->removed + sizeof(struct machine_record) +
-                      sizeof(struct quota_record) ==
+                      sizeof(struct quota_record) + sizeof(uint64_t) ==
                   CONFIGURATION_BYTES_MAX,
               "the header promises space for every configuration");
 
@@ -97,6 +99,7 @@ static bool configuration_quota_valid(const struct configuration *c)
 
 static uint32_t configuration_version(const struct configuration *c)
 {
+    if (c->incarnation_ns != 0) return VERSION_WITH_INCARNATION_TIME;
     if (c->machine.newest.has_gone_back != 0) return VERSION_WITH_DIRECTION;
     if (c->key_retention_s != 0) return VERSION_WITH_KEY_RETENTION;
     if (c->constants.bootstrap_s != 0) return VERSION_WITH_BOOTSTRAP_TIME;
@@ -108,6 +111,11 @@ bool configuration_can_record_direction(const struct configuration *c)
     return c->format_level >= VERSION_WITH_DIRECTION;
 }
 
+bool configuration_can_record_incarnation_time(const struct configuration *c)
+{
+    return c->format_level >= VERSION_WITH_INCARNATION_TIME;
+}
+
 bool configuration_valid(const struct configuration *c)
 {
     if (c->member_count == 0 || c->member_count > RAFT_MEMBERS_MAX) return false;
@@ -116,6 +124,7 @@ bool configuration_valid(const struct configuration *c)
     if (!machine_record_valid(&c->machine) || c->removed_count > CONFIGURATION_REMOVED_MAX) return false;
     if (!configuration_quota_valid(c)) return false;
     if (c->machine.newest.has_gone_back != 0 && !configuration_can_record_direction(c)) return false;
+    if (c->incarnation_ns != 0 && !configuration_can_record_incarnation_time(c)) return false;
     if (c->constants.bootstrap_s > UINT32_MAX || c->key_retention_s > KEY_RETENTION_S_MAX) return false;
 
     for (uint32_t i = 0; i < c->removed_count; i++)
@@ -257,6 +266,11 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
         head.bytes += sizeof c->quota;
     }
 
+    if (head.version >= VERSION_WITH_INCARNATION_TIME) {
+        little_put64(to + head.bytes, c->incarnation_ns);
+        head.bytes += sizeof c->incarnation_ns;
+    }
+
     /* The checksum covers most of the header, so the header is written once before and once after computing the CRC. */
     memcpy(to, &head, sizeof head);
     head.crc = crc32c(to + CRC_FROM, head.bytes - CRC_FROM);
@@ -312,7 +326,8 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
     const size_t removed_at = sizeof head + head.member_count * sizeof(struct member_bytes);
     const size_t members_end = removed_at + head.removed_count * sizeof ret->removed[0];
     const size_t quota_bytes = head.version >= VERSION_WITH_QUOTA ? sizeof ret->quota : 0;
-    const size_t machine_end = bytes - quota_bytes;
+    const size_t time_bytes = head.version >= VERSION_WITH_INCARNATION_TIME ? sizeof ret->incarnation_ns : 0;
+    const size_t machine_end = bytes - quota_bytes - time_bytes;
     if (machine_end < members_end || machine_end - members_end > sizeof ret->machine) return LOCKSTEP_ECORRUPT;
 
     struct configuration c = {
@@ -338,6 +353,7 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
     if (machine_end - members_end != machine_record_bytes(&c.machine)) return LOCKSTEP_ECORRUPT;
 
     memcpy(&c.quota, at + machine_end, quota_bytes);
+    memcpy(&c.incarnation_ns, at + machine_end + quota_bytes, time_bytes);
     if (head.version != configuration_version(&c)) return LOCKSTEP_ECORRUPT;
 
     for (uint32_t i = 0; i < head.member_count; i++)

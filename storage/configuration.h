@@ -81,6 +81,9 @@ struct configuration {
      * new cluster id and the next incarnation number. Incarnation 1 began at the cluster's bootstrap. */
     uint64_t cluster_id;
     uint32_t incarnation;
+    /* When this incarnation began, by the clock of its first node, and later than the one that it continues (I7). 0 for
+     * the first incarnation, and for one that began without configuration_can_record_incarnation_time(). */
+    uint64_t incarnation_ns;
     uint32_t format_level; /* selects the formats that members write (U9) */
     uint32_t member_count;
     struct configuration_member members[RAFT_MEMBERS_MAX];
@@ -114,6 +117,7 @@ bool configuration_can_record_quota(const struct configuration *configuration);
 /* Whether the configuration's format level has the key retention. */
 bool configuration_can_record_key_retention(const struct configuration *configuration);
 bool configuration_can_record_direction(const struct configuration *c); /* machine_change.has_gone_back */
+bool configuration_can_record_incarnation_time(const struct configuration *configuration);
 bool configuration_is_joint(const struct configuration *configuration);
 /* Turn a joint configuration into the configuration that follows it. Any other configuration stays as it is. */
 void configuration_end_joint(struct configuration *joint);
@@ -133,7 +137,7 @@ void configuration_removed_update(struct configuration *next, const struct confi
 enum {
     CONFIGURATION_BYTES_MIN = 112 + 16 + 64 + 272 + 272 + offsetof(struct machine_record, skipped),
     CONFIGURATION_BYTES_MAX = 112 + RAFT_MEMBERS_MAX * (16 + 64 + 272 + 272) + CONFIGURATION_REMOVED_MAX * 64 +
-                              sizeof(struct machine_record) + sizeof(struct quota_record),
+                              sizeof(struct machine_record) + sizeof(struct quota_record) + sizeof(uint64_t),
 };
 /* Write as bytes: little-endian, versioned, checksummed, a multiple of 8 long. Asserts that the configuration is
  * valid. */

@@ -40,6 +40,7 @@ lib_storage = static_library(
   'log/kv_lmdb.c',
   'log/kv_lmdb_check.c',
   'directory/incarnation.c',
+  'directory/incarnation_files.c',
   'log/log_work.c',
   'lsm/batch.c',
   'lsm/merge.c',

@@ -31,7 +31,7 @@ enum {
     REPLY_REASON_AT = 40,
 };
 _Static_assert(offsetof(struct transport_handshake, cluster) == HANDSHAKE_TEXTS_AT, "the format in peer_message.h");
-_Static_assert(sizeof(struct transport_handshake) == PEER_HANDSHAKE_BYTES, "a handshake must have no padding");
+_Static_assert(sizeof(struct transport_handshake) == PEER_HANDSHAKE_BYTES_MAX, "a handshake must have no padding");
 
 /* The offset and size of a member of struct raft_message. */
 struct field {
@@ -152,7 +152,8 @@ static void put_text(uint8_t *at, const char *text, size_t capacity)
     memset(at + length, 0, capacity - length);
 }
 
-void peer_handshake_write(const struct transport_handshake *handshake, uint8_t to[PEER_HANDSHAKE_BYTES])
+/* Write the part that a handshake and a reply have in common. */
+static void handshake_write_first(const struct transport_handshake *handshake, uint8_t to[PEER_HANDSHAKE_BYTES])
 {
     memcpy(to, handshake, PEER_HANDSHAKE_BYTES);
 
@@ -165,8 +166,21 @@ void peer_handshake_write(const struct transport_handshake *handshake, uint8_t t
     put_text(to + offsetof(struct transport_handshake, commit), handshake->commit, sizeof handshake->commit);
 }
 
-/* Read the handshake at the beginning of a message that must be whole_bytes long. */
-static int handshake_read_first(const uint8_t *at, size_t bytes, size_t whole_bytes, struct transport_handshake *ret)
+static uint32_t handshake_bytes_of(const struct transport_handshake *handshake)
+{
+    const bool has_lineage = transport_handshake_level(handshake) >= TRANSPORT_LINEAGE_FORMAT_LEVEL;
+    return has_lineage ? PEER_HANDSHAKE_BYTES_MAX : PEER_HANDSHAKE_BYTES;
+}
+
+uint32_t peer_handshake_write(const struct transport_handshake *handshake, uint8_t to[PEER_HANDSHAKE_BYTES_MAX])
+{
+    handshake_write_first(handshake, to);
+    memcpy(to + PEER_HANDSHAKE_BYTES, &handshake->lineage, sizeof handshake->lineage);
+    return handshake_bytes_of(handshake);
+}
+
+/* Read a handshake, or the one at the beginning of a reply. */
+static int handshake_read_first(const uint8_t *at, size_t bytes, bool is_reply, struct transport_handshake *ret)
 {
     /* The first 16 bytes are the same in every release, and hold the format levels. Check those before the length,
      * so that an incompatible release is reported as such and not as a protocol error (U9). */
@@ -178,8 +192,8 @@ static int handshake_read_first(const uint8_t *at, size_t bytes, size_t whole_by
         return LOCKSTEP_EVERSION;
     }
 
-    if (bytes != whole_bytes) return LOCKSTEP_EPROTO;
-    memcpy(&h, at, sizeof h);
+    if (bytes != (is_reply ? PEER_HANDSHAKE_REPLY_BYTES : handshake_bytes_of(&h))) return LOCKSTEP_EPROTO;
+    memcpy(&h, at, is_reply ? PEER_HANDSHAKE_BYTES : bytes);
     const char *texts[] = {h.cluster, h.name, h.machine, h.machine_version};
     for (size_t i = 0; i < 4; i++)
         if (!text_ok(texts[i], TRANSPORT_NAME_BYTES_MAX)) return LOCKSTEP_EPROTO;
@@ -193,14 +207,14 @@ static int handshake_read_first(const uint8_t *at, size_t bytes, size_t whole_by
 
 int peer_handshake_read(const uint8_t *at, size_t bytes, struct transport_handshake *ret)
 {
-    return handshake_read_first(at, bytes, PEER_HANDSHAKE_BYTES, ret);
+    return handshake_read_first(at, bytes, false, ret);
 }
 
 void peer_handshake_reply_write(const struct peer_handshake_reply *reply, uint8_t to[PEER_HANDSHAKE_REPLY_BYTES])
 {
     struct transport_handshake handshake = reply->handshake;
     if (!reply->accepted) memcpy(handshake.leader_name, reply->known.leader, sizeof handshake.leader_name);
-    peer_handshake_write(&handshake, to);
+    handshake_write_first(&handshake, to);
 
     to += PEER_HANDSHAKE_BYTES;
     little_put32(to, reply->accepted ? 1 : 0);
@@ -215,7 +229,7 @@ void peer_handshake_reply_write(const struct peer_handshake_reply *reply, uint8_
 int peer_handshake_reply_read(const uint8_t *at, size_t bytes, struct peer_handshake_reply *ret)
 {
     struct peer_handshake_reply r = {0};
-    int rc = handshake_read_first(at, bytes, PEER_HANDSHAKE_REPLY_BYTES, &r.handshake);
+    int rc = handshake_read_first(at, bytes, true, &r.handshake);
     if (rc == LOCKSTEP_EVERSION) *ret = r;
     if (rc != 0) return rc;
 

@@ -8,14 +8,16 @@
  *             40 configuration_index  48 promise_ns  56 ring_bytes  64 cluster, name, machine, machine_version: 64
  *             bytes each, padded with at least one zero  320 address, client: 272 bytes each, padded in the same way
  *             864 listen_host: 16 bytes  880 commit: 16 bytes, padded
- *   reply     0 handshake of the answering node; if rejected, only its format levels, and leader_name
+ *             from level 800, the lineage: 896 first_cluster_id  904 incarnation_ns  912 incarnation u32
+ *             916 has_leader u32
+ *   reply     0 handshake of the answering node, without a lineage; if rejected, only its format levels, and leader_name
  *             896 accepted u32  900 error code of a rejection, i32  904 known.boot  912 known.index  920 known.term
  *             928 known.from  936 reason: 256 bytes
  *
  * U9: the peer header of a handshake or a reply, and the first 16 bytes of its fields, never change. The rest has the
  * layout of format_level or, without a cluster, of format_levels.min. So any two builds can report why they are
  * incompatible.
- * The length of a message is determined by its type; any other length is an error. Any thread; pure functions. */
+ * The length of a message is determined by its type and level; any other length is an error. Any thread; pure functions. */
 #ifndef LOCKSTEP_TRANSPORT_PEER_MESSAGE_H
 #define LOCKSTEP_TRANSPORT_PEER_MESSAGE_H
 
@@ -29,6 +31,7 @@
 enum {
     PEER_RAFT_BYTES_MAX = 32 + 8 * 8,
     PEER_HANDSHAKE_BYTES = 64 + 4 * TRANSPORT_NAME_BYTES_MAX + 2 * TRANSPORT_ADDRESS_BYTES_MAX + 16 + 16,
+    PEER_HANDSHAKE_BYTES_MAX = PEER_HANDSHAKE_BYTES + sizeof(struct transport_lineage),
     PEER_HANDSHAKE_FIXED_BYTES = 16,
     PEER_HANDSHAKE_REPLY_BYTES = 40 + PEER_HANDSHAKE_BYTES + TRANSPORT_REASON_BYTES_MAX,
 };
@@ -40,7 +43,8 @@ size_t peer_message_write(const struct raft_message *message, uint8_t to[PEER_RA
 /* Errors: LOCKSTEP_EPROTO: unknown type, wrong length, or a flag that this type does not have. */
 int peer_message_read(const uint8_t *at, size_t bytes, struct raft_message *ret);
 
-void peer_handshake_write(const struct transport_handshake *handshake, uint8_t to[PEER_HANDSHAKE_BYTES]);
+/* Returns the size, which depends on the handshake's level. */
+uint32_t peer_handshake_write(const struct transport_handshake *handshake, uint8_t to[PEER_HANDSHAKE_BYTES_MAX]);
 /* Errors: LOCKSTEP_EPROTO: wrong length, or a text that is not terminated or not printable ASCII.
  * LOCKSTEP_EVERSION: this build does not know the layout; *ret has only the format levels. */
 int peer_handshake_read(const uint8_t *at, size_t bytes, struct transport_handshake *ret);

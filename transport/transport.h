@@ -53,6 +53,16 @@ enum transport_message_type {
     MESSAGE_HANGUP = 255,
 };
 
+enum { TRANSPORT_LINEAGE_FORMAT_LEVEL = 800 };
+
+/* Which incarnation of which cluster a dialler belongs to (I7, I8). All zero = not known. */
+struct transport_lineage {
+    uint64_t first_cluster_id; /* the same in all incarnations */
+    uint64_t incarnation_ns;   /* as in struct configuration, like the next member */
+    uint32_t incarnation;
+    uint32_t has_leader;
+};
+
 /* How a node introduces itself. Nodes reject each other if their cluster or state machine differs, or if they have
  * no format level in common. The struct has the layout of the message (peer_message.h). */
 struct transport_handshake {
@@ -80,7 +90,8 @@ struct transport_handshake {
     char client[TRANSPORT_ADDRESS_BYTES_MAX];
     /* Set by the transport; the IPv6 or mapped IPv4 address of the peer port; zeros = all addresses */
     uint8_t listen_host[16];
-    char commit[16]; /* U13: of the node's build */
+    char commit[16];                  /* U13: of the node's build */
+    struct transport_lineage lineage; /* only from the dialler, and from TRANSPORT_LINEAGE_FORMAT_LEVEL on */
 };
 
 /* The level whose layouts this node's messages have. */
@@ -239,6 +250,10 @@ struct transport_owner {
 
     /* A connection with this peer has opened, in either direction, and has not carried a message yet. May be NULL. */
     void (*connected)(void *context, unsigned peer);
+
+    /* An attempt to dial this peer has ended. `result` is 0 if the peer has accepted this node's handshake, the peer's
+     * code if it has rejected it, and otherwise EUNREACHABLE. Never calls the transport. May be NULL. */
+    void (*dialled)(void *context, unsigned peer, int result);
 
     /* Whether waking this peer, the member `id`, can be deferred if the members in `others` are woken immediately.
      * May be NULL: no peer is deferred. */

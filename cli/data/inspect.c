@@ -11,6 +11,7 @@
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner/sessions/keys.h"
+#include "storage/directory/incarnation_files.h"
 #include "storage/snapshot/file.h"
 
 enum { INSPECT_VERIFY, INSPECT_JOURNAL, INSPECT_FROM, INSPECT_TO, INSPECT_COMMANDS };
@@ -184,6 +185,9 @@ static void log_summary_show(struct inspection *inspection, const char *director
     if (v->has_table) snapshot_show(inspection, STORAGE_SNAPSHOT_NEWEST, NULL);
     snapshot_show(inspection, STORAGE_SNAPSHOT_INCOMING, NULL);
     offline_show_divergence("diverged  ", offline_diverged_at(directory, v));
+    if (v->has_yielded)
+        printf("yielded   to another incarnation, so the node does not start; see the file %s\n",
+               incarnation_file_name(INCARNATION_YIELDED, log_cluster_id(v)).text);
     if (v->committed.configuration.member_count > 0) offline_show_machine(&v->committed.configuration, &v->versions);
     members_show(v);
 }

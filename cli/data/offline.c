@@ -185,7 +185,8 @@ int offline_restore_options(const struct cli *cli, const char *config, const cha
         .client = self->client,
         .peer = self->peer,
         .cluster_id = random[0],
-        .random_id = random[1]};
+        .random_id = random[1],
+        .time_ns = cli_wall_ns()};
     return EXIT_OK;
 }
 

@@ -154,8 +154,9 @@ const struct command command_recover = {
                "  lockstep recover --config lockstep.toml --node n2 --confirm demo -o json\n"
                "Before changing anything, the command prints its plan and the possible data loss, and prompts for "
                "the cluster name. If recovery is interrupted, run it again.\n"
-               "The cluster gets a new id and rejects the other members' data directories. Add those nodes again "
-               "with empty directories.\n"
+               "The cluster gets a new id. A node that starts with another member's old directory exits when it "
+               "reaches this one, so add those nodes again with empty directories. If the old cluster still has a "
+               "leader, this node exits at its first start instead.\n"
                "Exit status (nothing is changed in these cases):\n"
                "  5  you did not confirm, or a running node is using the directory\n"
                "  7  the data directory is corrupt\n",

@@ -224,6 +224,10 @@ static enum check_result checker_read_data(struct checker *c, const struct ident
                               "%s has corrupt log entries, which the node must fetch from other members; run 'lockstep "
                               "inspect --verify'",
                               o->data_directory);
+    if (data == CONFIG_DATA_YIELDED)
+        return checker_report(
+            c, CHECK_FAILED, "%s has yielded to another incarnation of its cluster; 'lockstep serve' shows the choices",
+            o->data_directory);
     return checker_report(c, CHECK_FAILED, "the node would reject the data in %s; run 'lockstep inspect --verify'",
                           o->data_directory);
 }

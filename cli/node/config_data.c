@@ -16,7 +16,7 @@
 #include "storage/directory/record_file.h"
 
 /* Apart from the exit codes of the sanitizers. */
-enum { CHILD_EXIT_REPAIRABLE = 100, CHILD_EXIT_REJECTED };
+enum { CHILD_EXIT_REPAIRABLE = 100, CHILD_EXIT_REJECTED, CHILD_EXIT_YIELDED };
 
 struct modification_times {
     struct timespec boot, data, journal;
@@ -51,6 +51,7 @@ static int config_data_inspect(const struct inspect_options *options)
     int code = count == 0 ? 0 : CHILD_EXIT_REPAIRABLE;
     for (size_t i = 0; i < count; i++)
         if (issues[i].effect != INSPECT_REPAIRABLE) code = CHILD_EXIT_REJECTED;
+    if (inspect_view(inspection)->has_yielded) code = CHILD_EXIT_YIELDED;
 
     inspect_close(inspection);
     return code;
@@ -78,6 +79,7 @@ enum config_data config_data_examine(const char *directory, const char *journal_
     switch (WEXITSTATUS(status)) {
     case CHILD_EXIT_REPAIRABLE: return CONFIG_DATA_REPAIRABLE;
     case CHILD_EXIT_REJECTED: return CONFIG_DATA_REJECTED;
+    case CHILD_EXIT_YIELDED: return CONFIG_DATA_YIELDED;
     default: return CONFIG_DATA_NO_ISSUE;
     }
 }

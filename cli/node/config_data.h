@@ -10,6 +10,7 @@ enum config_data {
     CONFIG_DATA_NO_ISSUE,   /* also if a node is using the directory, or the examination failed */
     CONFIG_DATA_REPAIRABLE, /* a start needs entries from other members */
     CONFIG_DATA_REJECTED,
+    CONFIG_DATA_YIELDED, /* to another incarnation of the cluster */
 };
 
 /* Read `boot` and the state record, and replay the journal, as a start does. Blocks, forks, and writes nothing. */

@@ -41,32 +41,38 @@ static void survivor_inspect(struct member *m, struct inspect_view *ret)
     inspect_close(inspection);
 }
 
-int incarnation_recover(struct member *m)
+int incarnation_recover_host(const struct member *m, struct sim_host *host, struct random *random,
+                             char why[NODE_WHY_BYTES_MAX])
 {
     const struct sim_plan *plan = &m->world->plan;
-    char why[1024];
     struct restore_result result;
     struct node_member_options own;
     world_describe(m->i, m->ports, &own);
 
-    const uint64_t cluster_id = random_u64(&m->world->random);
-    const uint64_t random_id = random_u64(&m->world->random);
+    const uint64_t cluster_id = random_u64(random);
+    const uint64_t random_id = random_u64(random);
     const struct restore_options options = {.storage = {.directory = own.name,
                                                         .ring_bytes = world_growth(m->world) * plan->ring_bytes,
                                                         .journal_bytes = world_growth(m->world) * plan->journal_bytes,
                                                         .map_bytes = 1 << 30,
                                                         .entry_bytes_max = ENTRY_BYTES_MAX,
                                                         .keep_bytes = UINT64_MAX,
-                                                        .disk = sim_disk(m->host.disk),
-                                                        .kv = sim_kv(m->host.kv)},
+                                                        .disk = sim_disk(host->disk),
+                                                        .kv = sim_kv(host->kv)},
                                             .cluster = "sim",
                                             .node = own.name,
                                             .client = own.client,
                                             .peer = own.peer,
                                             .cluster_id = cluster_id,
-                                            .random_id = random_id};
+                                            .random_id = random_id,
+                                            .time_ns = sim_host_wall_ns(host)};
+    return restore_from_survivor(&options, &result, why, NODE_WHY_BYTES_MAX);
+}
 
-    int rc = restore_from_survivor(&options, &result, why, sizeof why);
+int incarnation_recover(struct member *m)
+{
+    char why[NODE_WHY_BYTES_MAX];
+    int rc = incarnation_recover_host(m, &m->host, &m->world->random, why);
     bool full = rc == LOCKSTEP_ENOSPC && m->full_until_ns != 0; /* the operator frees space and tries again */
     if (rc != 0 && !full && sim_disk_powered(m->host.disk))
         world_violated(m->world, "n%u cannot continue alone: error %d: %s", m->i + 1, rc, why);

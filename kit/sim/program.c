@@ -479,6 +479,8 @@ static void summary_print(uint64_t real_us)
         [COUNT_MOVES] = "changes of address",
         [COUNT_CLONES] = "cloned nodes",
         [COUNT_CLONE_LEADERS] = "leaders after a confirmed move",
+        [COUNT_OLD_NODES_YIELDED] = "replaced nodes stopped",
+        [COUNT_COPIES_YIELDED] = "mistaken recoveries stopped",
         [COUNT_OVER_QUOTA] = "refusals for the quota",
         [COUNT_RECALLED_KEYS] = "repetitions known by the entities' keys",
         [COUNT_AFTER_NOT_YET] = "commands applied after being told to try again",

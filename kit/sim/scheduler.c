@@ -282,7 +282,11 @@ bool world_step(struct world *world, uint64_t end_ns)
     case DUE_WATCHERS: watchers_work(world); break;
     case DUE_STREAMS: streams_work(world); break;
     case DUE_FAULTS: faults_work(world); break;
-    case DUE_CLONES: clones_happen(world); break;
+    case DUE_CLONES:
+        world->clones_due_ns = SIM_NEVER;
+        staging_happen(world);
+        failover_happen(world);
+        break;
     case DUE_MOVES: moves_work(world); break;
     default: lk_unreachable();
     }

@@ -375,6 +375,8 @@ enum count {
     COUNT_MOVES,
     COUNT_CLONES,
     COUNT_CLONE_LEADERS,
+    COUNT_OLD_NODES_YIELDED,
+    COUNT_COPIES_YIELDED,
     COUNT_LAGS,
     COUNT_SLOW_ELECTIONS,
     COUNT_SLOW_RETURNS,
@@ -576,15 +578,22 @@ bool truncation_inject(struct world *world, struct member *m);
 void stale_copy_inject(struct world *world, struct member *m);
 void stale_copy_forget(struct world *world);
 
-/* clones.c */
+/* staging.c */
 /* Clone the disks of some members, run the clones at other addresses for a while, and delete them. */
-void clones_happen(struct world *world);
+void staging_happen(struct world *world);
+
+/* failover.c */
+/* Clone all disks, recover one clone, run it beside the others for a while, and delete them. */
+void failover_happen(struct world *world);
 
 /* incarnation.c */
 void majority_lost(struct world *world, struct member *survivor);
 void incarnation_work(struct world *world);
 /* Run the equivalent of `lockstep recover` on a stopped member. Only a power cut or a full disk may make that fail. */
 int incarnation_recover(struct member *m);
+/* Run `recover` with the member's settings on this host's disk, which may be a clone. Checks nothing. */
+int incarnation_recover_host(const struct member *m, struct sim_host *host, struct random *random,
+                             char why[NODE_WHY_BYTES_MAX]);
 void incarnation_end(struct world *world); /* if a survivor is waiting, begin the new incarnation now */
 
 /* members.c */

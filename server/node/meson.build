@@ -15,6 +15,7 @@ lib_node = static_library(
   'replication/fetch.c',
   'replication/handshake.c',
   'replication/holds.c',
+  'replication/incarnations.c',
   'replication/leadership.c',
   'replication/loads.c',
   'replication/messages.c',

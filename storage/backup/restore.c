@@ -10,12 +10,14 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/budget.h"
 #include "storage/directory/builder.h"
+#include "storage/directory/incarnation_files.h"
 #include "storage/snapshot/file.h"
 #include "storage/snapshot/tables.h"
 
@@ -39,9 +41,18 @@ static struct storage_options storage_of(const struct restore_options *options, 
 static int restore_begin(const struct restore_options *options, const struct identity *identity,
                          struct restore_result *ret, char *why, size_t why_capacity)
 {
+    /* The file must exist before the incarnation does, or a crash could leave one that skips its probation (I8). */
+    const char *directory = options->storage.directory;
+    int rc = incarnation_file_create(options->storage.disk, directory, INCARNATION_PROBATION, options->cluster_id, "");
+    if (rc != 0)
+        return text_fail(rc, why, why_capacity, "data directory %s: a file cannot be created: %s; check the disk",
+                         directory, lockstep_error_text(rc));
+
+    const struct configuration *joined = &identity->joined.configuration;
     struct incarnation incarnation = {.cluster_id = options->cluster_id,
                                       .member = {.id = identity->member_id, .role = CONFIGURATION_VOTER},
-                                      .number_before = identity->joined.configuration.incarnation,
+                                      .number_before = joined->incarnation,
+                                      .time_ns = MAX(options->time_ns, joined->incarnation_ns + 1),
                                       .bootstrap = identity->bootstrap.configuration};
     snprintf(incarnation.member.name, sizeof incarnation.member.name, "%s", options->node);
     snprintf(incarnation.member.client, sizeof incarnation.member.client, "%s", options->client);
@@ -50,7 +61,7 @@ static int restore_begin(const struct restore_options *options, const struct ide
     struct storage_options storage = storage_of(options, identity);
     struct builder *builder = NULL;
     storage.new_incarnation = &incarnation;
-    int rc = builder_open(&storage, &builder, why, why_capacity);
+    rc = builder_open(&storage, &builder, why, why_capacity);
     if (rc != 0) return rc;
 
     const struct storage_recovered *recovered = builder_recovered(builder);
@@ -226,7 +237,9 @@ static bool restore_undo(const struct restoring *r)
     snapshot_file_name(snapshot, r->snapshot.base.index);
     sstable_name(table + strlen(table), r->manifest.tables[0].id);
 
-    const char *const names[] = {"identity", table, snapshot, SNAPSHOT_NAME_INCOMING, "data.mdb", "boot"};
+    const struct incarnation_file_name probation = incarnation_file_name(INCARNATION_PROBATION, r->options->cluster_id);
+    const char *const names[] = {"identity", table,  snapshot,      SNAPSHOT_NAME_INCOMING,
+                                 "data.mdb", "boot", probation.text};
     for (size_t i = 0; i < sizeof names / sizeof names[0]; i++)
         if (!restore_remove(o->disk, o->directory, names[i])) return false;
     return restore_remove(o->disk, journal_directory, "journal");

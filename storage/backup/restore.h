@@ -4,6 +4,7 @@
  *   - The new log continues the old log. All entries that are taken over count as committed.
  *   - The bootstrap record stays, because the log's first entry follows it. New members join later, with empty
  *     directories.
+ *   - The node starts on probation (I8).
  * Thread: the caller's. Waits for the disk; allocates. */
 #ifndef LOCKSTEP_STORAGE_BACKUP_RESTORE_H
 #define LOCKSTEP_STORAGE_BACKUP_RESTORE_H
@@ -19,6 +20,7 @@ struct restore_options {
     const char *cluster, *node;     /* names */
     const char *client, *peer;      /* addresses of the node */
     uint64_t cluster_id, random_id; /* new random numbers */
+    uint64_t time_ns;               /* the wall clock */
 };
 
 struct restore_result {

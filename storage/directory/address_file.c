@@ -60,9 +60,5 @@ int address_file_write(const struct disk *disk, const char *directory, const str
 
 int address_file_remove(const struct disk *disk, const char *directory)
 {
-    char path[STORAGE_PATH_BYTES_MAX];
-    int rc = storage_path(path, directory, ADDRESS_FILE_NAME);
-    if (rc == 0) rc = disk->unlink(disk->context, path);
-    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND) rc = disk->flush_directory(disk->context, directory);
-    return rc;
+    return storage_file_remove(disk, directory, ADDRESS_FILE_NAME);
 }

@@ -15,6 +15,10 @@ uint32_t incarnation_steps(const struct incarnation *incarnation, const struct c
     now.incarnation = MAX(newest->incarnation, incarnation->number_before) + 1;
     if (now.format_level < FORMAT_LEVEL_MIN) now.format_level = FORMAT_LEVEL_MIN; /* a backup may be older (U9) */
 
+    /* A clock that is behind must not make this incarnation seem older than the one that it continues (I7). */
+    if (configuration_can_record_incarnation_time(&now))
+        now.incarnation_ns = MAX(incarnation->time_ns, newest->incarnation_ns + 1);
+
     /* A membership change that was in progress must finish before another one begins (R6). */
     uint32_t count = 0;
     if (configuration_is_joint(&now)) {

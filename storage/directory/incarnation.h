@@ -20,6 +20,7 @@ struct incarnation {
     uint64_t cluster_id;                /* a new random number */
     struct configuration_member member; /* the only member; its id is the directory's */
     uint32_t number_before;             /* the highest incarnation number that this node knows from outside its log */
+    uint64_t time_ns;                   /* the wall clock; also later than any incarnation known from outside the log */
     struct configuration bootstrap;     /* used if the log holds no configuration */
 };
 

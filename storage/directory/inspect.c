@@ -20,6 +20,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/advice.h"
+#include "storage/directory/incarnation_files.h"
 #include "storage/log/recovery.h"
 #include "storage/snapshot/file.h"
 #include "storage/state.h"
@@ -352,6 +353,14 @@ static void inspect_load_configuration(struct inspection *i)
     if (reason != NULL) issue_add(i, LOCKSTEP_EVERSION, "data.mdb", UINT64_MAX, 0, "its cluster %s", reason);
 }
 
+static void inspect_load_yielded(struct inspection *i)
+{
+    const uint64_t cluster_id = i->view.configuration.configuration.cluster_id;
+    const int rc = incarnation_file_exists(i->options.disk, i->options.directory, INCARNATION_YIELDED, cluster_id,
+                                           &i->view.has_yielded);
+    if (rc != 0) issue_add(i, rc, ".", UINT64_MAX, 0, "cannot be read: %s; " ADVICE_DISK, lockstep_error_text(rc));
+}
+
 int inspect_open(const struct inspect_options *options, struct inspection **ret, char *why, size_t why_capacity)
 {
     struct inspection *i = calloc(1, sizeof *i);
@@ -378,6 +387,7 @@ int inspect_open(const struct inspect_options *options, struct inspection **ret,
     inspect_load_table(i);
     inspect_load_journal(i);
     inspect_load_configuration(i);
+    inspect_load_yielded(i);
 
     *ret = i;
     return 0;

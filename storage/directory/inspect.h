@@ -62,7 +62,8 @@ struct inspect_view {
     /* The host went down with durability "os"; also an issue. The other fields are as a new incarnation
      * would find them. */
     bool power_lost;
-    bool truncated; /* the journal was truncated; otherwise like power_lost */
+    bool truncated;   /* the journal was truncated; otherwise like power_lost */
+    bool has_yielded; /* to another incarnation, so a start is rejected; no issue, because the data is intact */
     struct identity identity;
     struct boot boot;
     struct table_state table;

@@ -30,6 +30,15 @@ int storage_file_absent(const struct disk *disk, const char *directory, const ch
     return rc == 0 && there ? LOCKSTEP_EEXIST : rc;
 }
 
+int storage_file_remove(const struct disk *disk, const char *directory, const char *name)
+{
+    char path[STORAGE_PATH_BYTES_MAX];
+    int rc = storage_path(path, directory, name);
+    if (rc == 0) rc = disk->unlink(disk->context, path);
+    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND) rc = disk->flush_directory(disk->context, directory);
+    return rc;
+}
+
 uint32_t storage_record_crc(const void *record, size_t bytes)
 {
     return crc32c((const uint8_t *)record + 8, bytes - 8);

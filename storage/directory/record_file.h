@@ -22,6 +22,8 @@ enum {
 int storage_path(char to[STORAGE_PATH_BYTES_MAX], const char *directory, const char *name);
 /* Check that there is no file directory/name. EEXIST: the file is there. EIO, EINVAL. */
 int storage_file_absent(const struct disk *disk, const char *directory, const char *name);
+/* Durably remove directory/name, if it exists. EIO, ENOSPC, EINVAL. */
+int storage_file_remove(const struct disk *disk, const char *directory, const char *name);
 
 /* The checksum of a stored record: it covers all bytes after the first two words, the magic and the checksum itself. */
 uint32_t storage_record_crc(const void *record, size_t bytes);

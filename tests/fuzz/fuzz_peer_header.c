@@ -86,10 +86,12 @@ static void greet(const uint8_t *bytes, size_t count)
     struct transport_handshake handshake;
     struct peer_handshake_reply reply;
     memcpy(raw, bytes, count < sizeof raw ? count : sizeof raw);
-    if (raw[0] % 4 != 0) little_put32(raw, FORMAT_LEVEL);
-    if (peer_handshake_read(raw, PEER_HANDSHAKE_BYTES, &handshake) == 0) {
-        peer_handshake_write(&handshake, again);
-        lk_assert(memcmp(raw, again, PEER_HANDSHAKE_BYTES) == 0);
+    if (raw[0] % 4 != 0) little_put32(raw, raw[0] % 4 == 1 ? FORMAT_LEVEL_MIN : FORMAT_LEVEL);
+    const size_t sizes[] = {PEER_HANDSHAKE_BYTES, PEER_HANDSHAKE_BYTES_MAX};
+    for (size_t i = 0; i < 2; i++) {
+        if (peer_handshake_read(raw, sizes[i], &handshake) != 0) continue;
+        lk_assert(peer_handshake_write(&handshake, again) == sizes[i]);
+        lk_assert(memcmp(raw, again, sizes[i]) == 0);
     }
     if (peer_handshake_reply_read(raw, PEER_HANDSHAKE_REPLY_BYTES, &reply) == 0) {
         peer_handshake_reply_write(&reply, again);

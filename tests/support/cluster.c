@@ -486,7 +486,7 @@ int cluster_restore(struct cluster *cluster, unsigned i, struct backup_plan *bac
     struct member *m = &cluster->members[i];
     struct node_member_options self;
     struct restore_result result;
-    for (unsigned k = 0; k < cluster->options.nodes; k++) lk_assert(cluster->members[k].host.node == NULL);
+    lk_assert(m->host.node == NULL);
     sim_host_describe(i, cluster->members[i].port, &self);
     const struct restore_options options = {.storage = {.directory = self.name,
                                                         .ring_bytes = cluster->options.ring_bytes,
@@ -501,11 +501,13 @@ int cluster_restore(struct cluster *cluster, unsigned i, struct backup_plan *bac
                                             .client = self.client,
                                             .peer = self.peer,
                                             .cluster_id = random_u64(&cluster->random),
-                                            .random_id = random_u64(&cluster->random)};
+                                            .random_id = random_u64(&cluster->random),
+                                            .time_ns = sim_host_wall_ns(&m->host)};
     int rc = backup != NULL ? restore_from_backup(&options, backup, &result, cluster->why, sizeof cluster->why)
                             : restore_from_survivor(&options, &result, cluster->why, sizeof cluster->why);
     if (rc == 0) leaders_forget(cluster);
     for (unsigned k = 0; rc == 0 && k < cluster->options.nodes; k++) {
+        if (cluster_runs(cluster, k)) continue;
         cluster_replica_free(cluster->members[k].replica);
         cluster->members[k].replica = NULL;
     }
@@ -1078,9 +1080,13 @@ static void check_leaders(struct cluster *cluster)
         struct raft_status status;
         if (!member_leads(&cluster->members[i], &status)) continue;
         raft_term term = status.term;
-        uint64_t cluster_id = node_cluster_id(cluster->members[i].host.node);
-        if (cluster->cluster_id != 0 && cluster->cluster_id != cluster_id)
+        const struct node *node = cluster->members[i].host.node;
+        uint64_t cluster_id = node_cluster_id(node);
+        if (cluster->cluster_id != 0 && cluster->first_cluster_id != node->identity.bootstrap.cluster_id)
             violated(cluster, "a second cluster was bootstrapped");
+        if (cluster->cluster_id != 0 && cluster->cluster_id != cluster_id)
+            continue; /* an incarnation has its own terms */
+        cluster->first_cluster_id = node->identity.bootstrap.cluster_id;
         cluster->cluster_id = cluster_id;
         cluster->bootstrap = false;
         if (term >= cluster->terms_capacity) {

@@ -133,7 +133,7 @@ void cluster_kill(struct cluster *cluster, unsigned i);
 struct identity cluster_identity(struct cluster *cluster, unsigned i);
 /* Empty the data directory of node i. The node must not run. */
 void cluster_wipe(struct cluster *cluster, unsigned i);
-/* Run `recover` on node i; no node may run. Node i becomes the only member in a new incarnation of the cluster, so
+/* Run `recover` on node i, which must not run. Node i becomes the only member in a new incarnation of the cluster, so
  * acknowledged commands may be lost. Returns the error of `recover`. */
 int cluster_recover(struct cluster *cluster, unsigned i);
 /* Likewise `backup restore`, into the empty directory of node i. */

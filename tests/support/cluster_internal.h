@@ -92,7 +92,7 @@ struct cluster {
     struct buffer backup_bytes;
     int transfer_result;      /* 1 = the transfer is under way */
     uint64_t *leader_of_term; /* by term: member id, 0 = not seen */
-    uint64_t terms_capacity, cluster_id;
+    uint64_t terms_capacity, cluster_id, first_cluster_id;
     bool is_read_only;
     bool bootstrap; /* nodes start with the order to bootstrap; by default until there is a cluster */
     char why[NODE_WHY_BYTES_MAX];

@@ -294,19 +294,25 @@ class LosingASite(SitesCase):
         self.bucket.revoke("first")
         self.follow("Completing the failover", 1)
 
-    def bring_old_site_back(self):
-        """The old site serves again, as the guide warns, but reaches neither the new cluster nor the bucket."""
+    def bring_old_site_back(self, had_learner):
+        """The old site serves again while it finds no successor at a member's address, but cannot reach the bucket."""
         new_id = self.cluster_id(SECOND_SITE)
+        self.hosts["n4"].run("systemctl stop lockstep@n4")
         for name in (*FIRST_SITE, "backup1"):
             self.hosts[name].reboot()
 
         self.ask(FIRST_SITE, "propose put stray x")
         self.assertNotEqual(self.cluster_id(FIRST_SITE), new_id)
         self.assertIn(new_id, self.ask(SECOND_SITE, "status --wide"))
-        self.assertEqual([self.http_status(node, new_id) for node in ("n1", "n4")], ["503", "200"])
+        self.assertEqual([self.http_status(node, new_id) for node in ("n1", "n5")], ["503", "200"])
         self.assertEqual(int(self.ask(SECOND_SITE, "query count stray")), 0)
-        self.wait_for_status(f"lockstep status --to {endpoints(SECOND_SITE)}", ["demo: working normally"])
         until(lambda: "status code: 403" in self.backup1.journal(), TIMEOUT_SECONDS, self.backup1.journal)
+
+        self.hosts["n4"].run("systemctl start lockstep@n4")
+        if had_learner:
+            self.assertEqual([self.hosts[name].wait_exit(f"lockstep@{name}") for name in FIRST_SITE], [7, 7, 7])
+        verdict = "split_brain" if had_learner else "demo: working normally"
+        self.wait_for_status(f"lockstep status --to {endpoints(SECOND_SITE)}", [verdict])
 
         self.follow("Keeping the old site down")
         listed = self.hosts["n1"].run("lockstep inspect /var/lib/lockstep/n1.old --commands --from 1 | grep stray")
@@ -345,10 +351,10 @@ class LosingASite(SitesCase):
         self.assertIn(f"id {cluster_id}", verified)
         self.assertGreaterEqual(last_position(verified), position)
 
-    def return_to_first_site(self, recovered):
+    def return_to_first_site(self, recovered, had_learner):
         load = self.increments(["n4"])
         self.complete_failover()
-        self.bring_old_site_back()
+        self.bring_old_site_back(had_learner)
         self.fail_back(load, recovered)
 
     def test_the_learner_takes_over_and_the_first_site_gets_the_cluster_back(self):
@@ -372,7 +378,7 @@ class LosingASite(SitesCase):
         self.lose_first_site(load)
         recovered = self.fail_over("From the learner", load, safe_value)
 
-        self.return_to_first_site(recovered)
+        self.return_to_first_site(recovered, had_learner=True)
         self.add_learner()
 
     def test_the_bucket_restores_the_service_and_the_first_site_gets_the_cluster_back(self):
@@ -388,7 +394,7 @@ class LosingASite(SitesCase):
         self.lose_first_site(load)
         recovered = self.fail_over("From the bucket", load, safe_value)
 
-        self.return_to_first_site(recovered)
+        self.return_to_first_site(recovered, had_learner=False)
 
 
 class Offsite(SitesCase):

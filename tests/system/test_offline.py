@@ -12,7 +12,7 @@ import time
 
 from harness import process, settings
 from harness.case import Case, main, say
-from harness.cluster import until
+from harness.cluster import STEADY, until
 
 FLIPS = settings.by_length(4, 12, 1000)
 KILLS = settings.by_length(2, 5, 200)
@@ -212,18 +212,25 @@ class Epochs(Offline):
             lambda: f"{node.name} leads\n{node.tail()}",
         )
 
-    def is_stranger(self, node):
-        """Return whether a peer has refused the node for belonging to another cluster."""
-        status = node.status()
-        return status is not None and any("belongs to cluster" in m.note for m in node.overview().nodes)
-
     def check_refused(self, node, old):
-        """The old member must be refused, because its directory belongs to another cluster."""
+        """The old member must exit when it meets its successor, and its log must stay readable."""
         old.start()
-        until(lambda: self.is_stranger(old), settings.timeout(30), lambda: f"a refusal\n{node.tail()}\n{old.tail()}")
+        self.assertEqual(old.wait_exit(30), 7, old.tail())
+        self.assertIn(f"the new cluster answers at the address of {node.name}", old.last_message())
         self.assertEqual(node.status_now().role, "leader")
-        self.assertNotEqual(old.status_now().role, "leader")
-        old.terminate()
+
+        (record,) = old.data.glob("yielded-*")
+        self.assertIn("was replaced", record.read_text())
+        old.start()
+        self.assertEqual(old.wait_exit(30), 7, old.tail())
+        self.assertIn(f"delete {record}", old.last_message())
+
+        code, out, _ = lockstep("inspect", old.data)
+        self.assertEqual(code, 0)
+        self.assertIn(record.name, out)
+        code, out, errors = lockstep("config", "check", "--config", old.config, "--node", old.name)
+        self.assertNotEqual(code, 0)
+        self.assertIn("has yielded", out + errors)
 
     def grow(self, cluster, node, others):
         """Add the other nodes with empty directories."""
@@ -447,6 +454,20 @@ class Epochs(Offline):
         self.grow(cluster, two, [one, three])
         cluster.wait_hashes()
         self.check_keys(one, held | set(range(PUTS, PUTS + 50)))
+
+    def test_a_node_that_is_recovered_by_mistake_yields_to_the_working_cluster(self):
+        cluster = self.cluster(nodes=3, sections=STEADY).start()
+        leader = cluster.leader()
+        wrong = next(node for node in cluster.nodes if node is not leader)
+        cluster.wait_equal()
+        self.assertEqual(wrong.terminate(), 0)
+        self.assertEqual(lockstep("recover", "--config", cluster.config, "--node", wrong.name, "--confirm", "system")[0], 0)
+
+        wrong.start()
+
+        self.assertEqual(wrong.wait_exit(60), 7, wrong.tail())
+        self.assertIn("the cluster that it would replace still works", wrong.last_message())
+        self.assertEqual(leader.write(b"put after 1").code, 0)
 
     def test_a_recover_that_is_killed_has_changed_nothing_or_is_done(self):
         cluster = self.killed_cluster()

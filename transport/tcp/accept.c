@@ -173,6 +173,7 @@ static void in_begin(struct peer *peer, struct connection *c, const struct trans
 
     /* This is not a renewal, so the peer has given up any previous connection, even if we have not noticed yet. */
     tcp_in_lost(peer);
+    peer->status.received_bytes += c->filled; /* the handshake */
     tcp_unidentified_admit(c, peer, CONNECTION_IN);
     peer->in = c;
     peer->in_host = in_host_of(peer, c, handshake);
@@ -183,7 +184,6 @@ static void in_begin(struct peer *peer, struct connection *c, const struct trans
     if (tcp->owner.connected != NULL) tcp->owner.connected(tcp->owner.context, peer->number);
     peer->status.member_id = peer->in_member = handshake->member_id;
     peer->status.boot = peer->in_boot = handshake->boot;
-    peer->status.received_bytes += HANDSHAKE_MESSAGE_BYTES;
 
     /* The peer is evidently running, so dial it now instead of waiting for the back-off to end. */
     if (peer->out == NULL && peer->attempt == NULL) tcp_dial_soon(peer);

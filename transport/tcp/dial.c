@@ -57,6 +57,13 @@ void tcp_dial_soon(struct peer *peer)
     tcp_timer_arm(peer->tcp);
 }
 
+/* Tell the owner how the attempt has ended. A renewal is of no interest, because the peer stays connected. */
+static void attempt_report(const struct peer *peer)
+{
+    const struct transport_owner *owner = &peer->tcp->owner;
+    if (owner->dialled != NULL && peer->out == NULL) owner->dialled(owner->context, peer->number, peer->answer);
+}
+
 /* Abandon the current attempt, record the reason for `lockstep status`, and schedule the next attempt. */
 __attribute__((format(printf, 2, 3))) static void attempt_fail(struct peer *peer, const char *format, ...)
 {
@@ -71,6 +78,7 @@ __attribute__((format(printf, 2, 3))) static void attempt_fail(struct peer *peer
     (void)vsnprintf(reason + at, sizeof peer->status.reason - at, format, arguments);
     va_end(arguments);
 
+    attempt_report(peer);
     tcp_connection_close(&peer->attempt);
     peer_retry_later(peer);
 }
@@ -249,6 +257,7 @@ static void peer_dial(struct peer *peer)
     lk_assert(peer->attempt == NULL);
 
     peer->dialled_ms = uv_now(tcp->loop);
+    peer->answer = LOCKSTEP_EUNREACHABLE;
     bool split = dial_address_split(peer->address, host, port);
     lk_assert(split); /* tcp_open() and peer_set() have checked the address */
 
@@ -294,17 +303,17 @@ void tcp_dial_tick(struct peer *peer)
 /* Send our peer handshake. A renewal has its own message type, so that the peer keeps its receive buffer. */
 static void attempt_send_handshake(struct peer *peer)
 {
-    uint8_t message[HANDSHAKE_MESSAGE_BYTES];
+    uint8_t message[PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES_MAX];
     memcpy(peer->tcp->handshake.listen_host, &peer->tcp->listen_host, sizeof peer->tcp->listen_host);
-    peer_handshake_write(&peer->tcp->handshake, message + PEER_HEADER_BYTES);
-    peer_header_seal(message, peer->out != NULL ? RENEWAL_HANDSHAKE : MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
+    const uint32_t fields_bytes = peer_handshake_write(&peer->tcp->handshake, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, peer->out != NULL ? RENEWAL_HANDSHAKE : MESSAGE_HANDSHAKE, 0, fields_bytes, 0, 0);
 
-    if (!tcp_connection_send(peer->attempt, message, sizeof message)) {
+    if (!tcp_connection_send(peer->attempt, message, PEER_HEADER_BYTES + fields_bytes)) {
         attempt_fail_with(peer, errno == EPROTO ? LOCKSTEP_EHANDSHAKE : LOCKSTEP_EIO);
         return;
     }
 
-    peer->status.sent_bytes += sizeof message;
+    peer->status.sent_bytes += PEER_HEADER_BYTES + fields_bytes;
     peer->attempt->state = CONNECTION_GREETING;
 }
 
@@ -355,6 +364,7 @@ static void attempt_tls_handshake(struct peer *peer)
 /* Make the attempt the connection on which messages are sent, and reset the back-off. */
 static void attempt_succeed(struct peer *peer)
 {
+    attempt_report(peer);
     peer->out = peer->attempt;
     peer->attempt = NULL;
     peer->out->state = CONNECTION_OUT;
@@ -392,6 +402,7 @@ static void attempt_handle_reply(struct peer *peer, const struct peer_handshake_
     const struct transport_owner *owner = &peer->tcp->owner;
     char reason[TRANSPORT_REASON_BYTES_MAX] = "";
     unsigned number = peer->number;
+    peer->answer = reply->code;
 
     /* The reply says what the peer remembers about this node. If that is newer than our own state, our data
      * directory is an old copy and has lost promises. Check this first, because it may be why the peer rejects us

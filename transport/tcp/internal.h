@@ -28,7 +28,6 @@ enum {
     /* Four for each peer during renewals, plus the unidentified connections; doubled, because a closed connection
      * keeps its slot until libuv has released the handle. */
     CONNECTIONS_MAX = 2 * (4 * RAFT_MEMBERS_MAX + UNIDENTIFIED_MAX),
-    HANDSHAKE_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES,
     REPLY_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES,
     RENEWAL_REQUEST = 'R',                  /* a single byte */
     RENEWAL_HANDSHAKE = MESSAGE_HANGUP - 1, /* a type of message, with the fields of a peer handshake */
@@ -93,6 +92,7 @@ struct peer {
     /* A lookup cannot be cancelled, so it keeps its place until it is done, even if its answer is no longer wanted. */
     struct lookup *lookups[PEER_LOOKUPS_MAX];
     struct lookup *lookup;         /* the one of them whose answer is wanted; NULL = none */
+    int answer;                    /* of the current attempt, as for the owner's `dialled` */
     bool has_dialled_name;         /* the last attempt used the host name rather than an IP address */
     uint32_t attempts;             /* selects among the addresses of a host name */
     uint64_t dialled_ms, retry_ms; /* when the last attempt began, and when the next is due */

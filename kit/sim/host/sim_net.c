@@ -248,6 +248,11 @@ static bool listens(const struct net_end *end, unsigned peer)
     return to->attached && to != end && (dialled == NULL || strcmp(dialled + 1, to->handshake.address) == 0);
 }
 
+static void net_report_dial(const struct net_end *end, unsigned peer, int result)
+{
+    if (end->owner.dialled != NULL) end->owner.dialled(end->owner.context, peer, result);
+}
+
 /* Exchange handshakes, and return whether both ends accept. *ret_peer is the dialler's number at the dialled end. Ends
  * that exchanged handshakes before their link was partitioned stay connected. */
 static bool net_exchange_handshakes(struct net_end *end, unsigned peer, unsigned *ret_peer)
@@ -260,12 +265,14 @@ static bool net_exchange_handshakes(struct net_end *end, unsigned peer, unsigned
     *ret_peer = RAFT_MEMBERS_MAX;
     if (!listens(end, peer)) {
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX, "connection refused");
+        net_report_dial(end, peer, LOCKSTEP_EUNREACHABLE);
         return false;
     }
 
     bool is_partitioned = end->net->partitioned[end->peer][to->peer] || end->net->partitioned[to->peer][end->peer];
     if (is_partitioned && end->accepted[peer] != to->handshake.member_id) {
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX, "no answer");
+        net_report_dial(end, peer, LOCKSTEP_EUNREACHABLE);
         return false;
     }
 
@@ -282,6 +289,7 @@ static bool net_exchange_handshakes(struct net_end *end, unsigned peer, unsigned
     if (end->refused[peer] == 0 && end->refuses[peer] == 0)
         end->refuses[peer] = end->owner.handshake_check(end->owner.context, &dialled, &answer, reason);
     end->net->is_in_handshake = false;
+    net_report_dial(end, peer, end->refused[peer]);
 
     bool accepted = end->refused[peer] == 0 && end->refuses[peer] == 0;
     if (accepted && end->accepted[peer] == 0) {

@@ -471,6 +471,20 @@ const struct problem_kind problem_kinds[] = {
                      "or give --raft.trusted_peers if the name was removed before, and restart the node. If the peer "
                      "is not a member, run `lockstep cert revoke`.",
         },
+    [PROBLEM_SPLIT_BRAIN] =
+        {
+            .code = "split_brain",
+            .level = LEVEL_WARN,
+            .cell = "split brain",
+            .sentence = "NODE was dialled by another incarnation of the cluster, which had a leader.",
+            .advice = "Stop the cluster that your clients should not use, and move its data directories aside.",
+            .meaning = "A cluster has worked beside the one that was restored or recovered from it. Commands that one "
+                       "of them has acknowledged are missing in the other.",
+            .by_itself = "A node of the older incarnation exits as soon as it finds the newer one at a member's "
+                         "address. The problem is shown for an hour after the last connection.",
+            .to_do = "Make sure that all nodes of the unwanted cluster have stopped. List its last commands with "
+                     "`lockstep inspect --commands`, and resubmit those that you need.",
+        },
     [PROBLEM_CLIENT_LIMIT_NEAR] =
         {
             .code = "client_limit_near",

@@ -368,7 +368,9 @@ static void alerts_no_leader(struct health *health, const struct presence *prese
         return;
     }
 
-    struct problem_text text = problem_fact("Commands are rejected: this node reaches no leader");
+    const char *wait = node_incarnations_wait_text(&health->replication);
+    struct problem_text text =
+        problem_fact("Commands are rejected: %s", wait != NULL ? wait : "this node reaches no leader");
     problem_advise(&text, "if that persists, check the network between the nodes, and their disks");
     alerts_raise_text(health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns, &text);
 }

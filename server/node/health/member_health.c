@@ -286,6 +286,7 @@ const char *node_health_own_trouble(struct health *health, const struct node_sta
     if (health->stopping) return "draining";
     if (health->leader == 0) {
         const char *advice = node_peers_move_advice(&health->replication);
+        if (advice == NULL) advice = node_incarnations_wait_text(&health->replication);
         return advice != NULL ? advice : "no leader is known";
     }
 

@@ -368,6 +368,9 @@ static void handover_decline_leadership(struct membership *membership)
 
     /* I6: the copy of a single voter would need nobody's vote. */
     if (replication_may_be_copy(&membership->replication)) declines_leadership = true;
+
+    /* I7, I8: without a leader, an incarnation accepts no command, fires no timer and offers no job. */
+    if (node_incarnations_wait(&membership->replication)) declines_leadership = true;
     if (declines_leadership == membership->declines_leadership) return;
 
     membership->declines_leadership = declines_leadership;

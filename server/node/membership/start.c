@@ -193,7 +193,8 @@ int node_become_operational(struct membership *membership, char *why, size_t why
         return text_fail(rc, why, why_capacity, "%s: the log cannot be read: %s; check the disk and its permissions",
                          o->data_directory, lockstep_error_text(rc));
 
-    rc = node_versions_start(&membership->apply, why, why_capacity);
+    rc = node_incarnations_start(&membership->replication, why, why_capacity);
+    if (rc == 0) rc = node_versions_start(&membership->apply, why, why_capacity);
     if (rc != 0) return rc;
     node_snapshots_start(&membership->apply, &recovered);
 

@@ -37,6 +37,7 @@ void replication_transport_handshake(const struct replication *replication, stru
         .boot = replication->boot,
         .promise_ns = node_promise_ns(replication),
         .ring_bytes = o->ring_bytes,
+        .lineage = node_incarnations_lineage(replication),
     };
     ret->configuration_index = node_configuration_committed_or_joined(replication)->index;
 

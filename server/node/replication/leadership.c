@@ -94,6 +94,7 @@ void node_leader_changed(struct replication *replication, const struct raft_effe
 
     replication->leader = effects->leader;
     replication->leadership->leader_term = effects->term;
+    if (is_new) node_peers_handshake_update(replication); /* it says whether this node has a leader (I8) */
     if (is_new) replication->on_leader_changed(replication->listener);
     leader_note(replication, effects->term);
     replication->changed = true;

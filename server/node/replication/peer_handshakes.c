@@ -430,7 +430,10 @@ int node_handshake_check(struct replication *replication, unsigned *peer, const 
 {
     const struct node_options *o = &replication->options;
     bool dialled = *peer != PEER_NONE;
-    int rc = node_handshake_compare(replication, handshake, reason);
+
+    /* Incarnations come first, because a restored cluster may have another name, build or settings than the old one. */
+    int rc = dialled ? 0 : node_incarnations_check(replication, handshake, reason);
+    if (rc == 0) rc = node_handshake_compare(replication, handshake, reason);
     if (rc != 0) return rc;
 
     if (!dialled) *peer = peer_of_handshake(replication, handshake);

@@ -74,6 +74,7 @@ struct replication {
     struct node_fetch *fetch;
     struct node_handshake *handshake;
     struct node_holds *holds;
+    struct node_incarnations *incarnations;
     struct node_leadership *leadership;
     struct node_loads *loads;
     struct node_messages *messages;
@@ -85,13 +86,13 @@ struct replication {
 
 NODE_MODULE_TYPE(replication);
 extern const struct replication_module node_clocks_module, node_configurations_module, node_disk_module,
-    node_fetch_module, node_handshake_module, node_holds_module, node_leadership_module, node_loads_module,
-    node_messages_module, node_peer_status_module, node_peers_module, node_promise_module, node_donor_module,
-    node_retention_module;
+    node_fetch_module, node_handshake_module, node_holds_module, node_incarnations_module, node_leadership_module,
+    node_loads_module, node_messages_module, node_peer_status_module, node_peers_module, node_promise_module,
+    node_donor_module, node_retention_module;
 
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void replication_step(struct replication *replication);
-replication_step node_loads_step, node_fetch_step, node_promise_step, node_holds_step;
+replication_step node_loads_step, node_fetch_step, node_promise_step, node_holds_step, node_incarnations_step;
 
 /* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
 void replication_transport_handshake(const struct replication *replication, struct transport_handshake *ret);
@@ -328,6 +329,21 @@ int node_handshake_compare(struct replication *replication, const struct transpo
 /* self_known of struct transport_owner: stops this node if a peer shows that the directory is an older copy. */
 int node_self_known(struct replication *replication, unsigned peer, const struct transport_known *known,
                     char reason[TRANSPORT_REASON_BYTES_MAX]);
+
+/* --- incarnations.c: of two incarnations of a cluster that meet, one yields (I7, I8). */
+/* Call this before the node becomes operational, when it has its configurations. ECORRUPT: the node has yielded, and
+ * must not start. EIO, EINVAL. */
+int node_incarnations_start(struct replication *replication, char *why, size_t why_capacity);
+/* Whether this node must neither lead nor serve yet, because another incarnation may be the one that counts. */
+bool node_incarnations_wait(const struct replication *replication);
+/* The reason for that wait as a constant sentence; NULL = the node does not wait. */
+const char *node_incarnations_wait_text(const struct replication *replication);
+
+struct transport_lineage node_incarnations_lineage(const struct replication *replication); /* for the handshake */
+/* Check an incoming handshake. Returns 0, which says nothing about its validity, or an error with its reason. */
+int node_incarnations_check(struct replication *replication, const struct transport_handshake *handshake, char *reason);
+/* `dialled` of struct transport_owner. */
+void node_incarnations_dialled(struct replication *replication, unsigned peer, int result);
 
 /* --- leadership.c: which member leads, and since when. */
 /* The core's effects report another role, term or leader. */

@@ -332,6 +332,7 @@ static int query_take(struct requests *requests, const struct node_query *query,
 
     /* I6: even a local read can send a client to the original, because the shard map has addresses. */
     if (replication_may_be_copy(&requests->replication)) return LOCKSTEP_EUNAVAILABLE;
+    if (node_incarnations_wait(&requests->replication)) return LOCKSTEP_EUNAVAILABLE;
 
     /* An index from another cluster, or from before a restore, means nothing in this log. */
     bool checks_cluster = query->min_index != 0 && query->cluster_id != 0;

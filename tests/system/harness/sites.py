@@ -135,6 +135,12 @@ class Host:
         self._processes[name] = process.start(command, self.root / f"{name}.log", environment, prefix=["setsid"])
         return self._processes[name]
 
+    def wait_exit(self, unit):
+        """Return the exit code of a service that stops by itself, which its unit must not restart."""
+        code = self._processes[unit].wait(COMMAND_SECONDS)
+        assert str(code) in unit_values(unit_text(unit), "RestartPreventExitStatus")[0].split(), self.journal()
+        return code
+
     def journal(self):
         tails = {log.stem: log.read_text(errors="replace").splitlines()[-20:] for log in self.root.glob("*.log")}
         return "\n".join(f"---- {self.name}: {name}\n" + "\n".join(lines) for name, lines in tails.items())

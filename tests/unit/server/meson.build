@@ -78,7 +78,7 @@ foreach layer, names : {
     'ticks',
     'unknown_outcomes',
   ],
-  'membership': ['addresses', 'bootstrap', 'copies', 'members', 'moves', 'repair'],
+  'membership': ['addresses', 'bootstrap', 'copies', 'incarnations', 'members', 'moves', 'repair'],
   'health': ['cluster', 'log_lines', 'measures', 'problems', 'profile', 'quota'],
 }
   foreach name : names

@@ -249,6 +249,21 @@ TEST(direction_of_a_machine_change_needs_level_700)
     ck_assert_uint_eq(back.machine.newest.has_gone_back, 1);
 }
 
+TEST(time_of_an_incarnation_needs_level_800)
+{
+    struct configuration c = three(1), back;
+    uint8_t bytes[CONFIGURATION_BYTES_MAX];
+    c.incarnation_ns = UINT64_MAX - 1;
+    c.quota = (struct quota_record){3, 2, 1};
+    c.format_level = 700;
+    ck_assert(!configuration_valid(&c));
+
+    c.format_level = 800;
+    ck_assert_int_eq(configuration_read(bytes, configuration_write(&c, bytes), &back), 0);
+    ck_assert_uint_eq(back.incarnation_ns, UINT64_MAX - 1);
+    ck_assert_mem_eq(&back.quota, &c.quota, sizeof c.quota);
+}
+
 TEST(time_of_the_bootstrap_is_stored_with_or_without_a_quota_record)
 {
     struct configuration c = three(1), back;

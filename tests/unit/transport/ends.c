@@ -112,6 +112,11 @@ static void owner_connected(void *context, unsigned peer)
     ((struct end *)context)->connections[peer]++;
 }
 
+static void owner_dialled_end(void *context, unsigned peer, int result)
+{
+    ((struct end *)context)->dial_results[peer] = result;
+}
+
 static const void *owner_secret_of_end(void *context, size_t *ret_bytes)
 {
     const char *secret = ((struct end *)context)->secret;
@@ -135,6 +140,7 @@ struct tcp_options end_options(struct end *end)
                   .ring = owner_ring,
                   .handshake_check = owner_handshake_check,
                   .secret = owner_secret_of_end,
+                  .dialled = owner_dialled_end,
                   .connected = owner_connected},
         .handshake = {.format_levels = {FORMAT_LEVEL, FORMAT_LEVEL},
                       .cluster_id = 7,

@@ -38,6 +38,7 @@ struct end {
     struct tls_policy tls; /* used if it has a context, which ends_close() closes */
     char log[8192];
     unsigned wakes, connections[ENDS_MAX];
+    int dial_results[ENDS_MAX]; /* of the last dial of each peer */
     struct ends_message messages[ENDS_FRAMES_MAX];
     unsigned message_count;
 };

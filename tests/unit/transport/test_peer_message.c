@@ -148,6 +148,23 @@ TEST(handshake_and_reply_are_read_as_they_were_written)
     ck_assert_str_eq(read.known.leader, "n4");
 }
 
+TEST_LOOP(handshake_has_a_lineage_only_at_a_level_whose_builds_read_it, 0, 2)
+{
+    const struct transport_lineage none = {0};
+    const struct transport_handshake written = {
+        .format_level = _i == 0 ? 700 : 800,
+        .lineage = {.first_cluster_id = 1, .incarnation_ns = 2, .incarnation = 3, .has_leader = 1}};
+    uint8_t bytes[PEER_HANDSHAKE_BYTES_MAX];
+    struct transport_handshake read;
+
+    const uint32_t count = peer_handshake_write(&written, bytes);
+
+    ck_assert_uint_eq(count, _i == 0 ? 896 : 920);
+    ck_assert_int_eq(peer_handshake_read(bytes, count, &read), 0);
+    ck_assert_mem_eq(&read.lineage, _i == 0 ? &none : &written.lineage, sizeof none);
+    ck_assert_int_eq(peer_handshake_read(bytes, _i == 0 ? 920 : 896, &read), LOCKSTEP_EPROTO);
+}
+
 TEST(reply_that_contradicts_itself_is_refused) /* accepted with an error, refused without one, an error above 0 */
 {
     static const struct peer_handshake_reply cases[] = {
@@ -165,7 +182,7 @@ TEST(reply_that_contradicts_itself_is_refused) /* accepted with an error, refuse
 TEST(names_that_do_not_end_or_hold_control_characters_are_refused) /* names appear in log lines */
 {
     struct transport_handshake read, handshake = {.format_level = FORMAT_LEVEL, .name = "n1"};
-    uint8_t bytes[PEER_HANDSHAKE_BYTES];
+    uint8_t bytes[PEER_HANDSHAKE_BYTES_MAX];
     peer_handshake_write(&handshake, bytes);
     ck_assert_int_eq(peer_handshake_read(bytes, sizeof bytes, &read), 0);
     uint8_t *name = bytes + 48 + TRANSPORT_NAME_BYTES_MAX;

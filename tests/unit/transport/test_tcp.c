@@ -506,6 +506,28 @@ TEST(code_of_a_refusal_is_told_and_forgotten_when_accepted)
     ck_assert_int_eq(end_status(&ends.end[0], 1).refused, 0);
 }
 
+static bool dial_has_ended_with(struct ends *unused, const void *result)
+{
+    (void)unused;
+    return ends.end[0].dial_results[1] == *(const int *)result;
+}
+
+TEST(owner_learns_how_each_dial_has_ended)
+{
+    end_open(&ends.end[0]);
+    ck_assert(ends_run(&ends, dial_has_ended_with, &(int){LOCKSTEP_EUNREACHABLE}));
+
+    ends.end[1].refuse = "not now";
+    end_open(&ends.end[1]);
+    ck_assert(ends_run(&ends, dial_has_ended_with, &(int){LOCKSTEP_EFOREIGN}));
+
+    ends.end[1].refuse = NULL;
+    ck_assert(ends_run(&ends, dial_has_ended_with, &(int){0}));
+
+    end_close(&ends.end[1]);
+    ck_assert(ends_run(&ends, dial_has_ended_with, &(int){LOCKSTEP_EUNREACHABLE}));
+}
+
 /* --- unidentified connections --- */
 
 /* A raw socket and the bytes received so far. is_closed() tells whether the node has closed the connection. */
@@ -546,8 +568,8 @@ static size_t handshake_message(uint8_t *message, const char *name)
         .format_levels = {FORMAT_LEVEL, FORMAT_LEVEL}, .cluster_id = 7, .member_id = 42, .boot = 1};
     snprintf(handshake.name, sizeof handshake.name, "%s", name);
     peer_handshake_write(&handshake, message + PEER_HEADER_BYTES);
-    peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
-    return PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES;
+    peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES_MAX, 0, 0);
+    return PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES_MAX;
 }
 
 TEST(garbage_is_closed_and_counted)
@@ -580,12 +602,12 @@ TEST(handshake_with_hostile_lengths_or_corruption_is_closed_at_once)
         message[bit / 8] ^= (uint8_t)(1u << bit % 8);
         if (bit >= 64) bit += 6; /* a sample of the rest */
     }
-    peer_header_seal(message, MESSAGE_RAFT, 0, PEER_HANDSHAKE_BYTES, 0, 0); /* first message is no handshake */
+    peer_header_seal(message, MESSAGE_RAFT, 0, PEER_HANDSHAKE_BYTES_MAX, 0, 0); /* first message is no handshake */
     closed_after(message, bytes);
-    peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 100, 0); /* a handshake has no body */
+    peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES_MAX, 100, 0); /* a handshake has no body */
     closed_after(message, bytes);
     memset(message + PEER_HEADER_BYTES + 64, 'a', 64); /* a name that does not end */
-    peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
+    peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES_MAX, 0, 0);
     closed_after(message, bytes);
 }
 
@@ -616,9 +638,9 @@ static struct peer_handshake_reply answer_to(const struct transport_handshake *h
     uint8_t message[2048];
     struct peer_handshake_reply reply;
     struct unidentified s = {.fd = end_dial_raw(&ends.end[1])};
-    peer_handshake_write(handshake, message + PEER_HEADER_BYTES);
-    peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
-    size_t bytes = PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES;
+    const uint32_t fields_bytes = peer_handshake_write(handshake, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, MESSAGE_HANDSHAKE, 0, fields_bytes, 0, 0);
+    size_t bytes = PEER_HEADER_BYTES + fields_bytes;
     ck_assert_int_eq(send(s.fd, message, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
     while (s.filled < PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES) {
         ends_run_ms(&ends, 1);

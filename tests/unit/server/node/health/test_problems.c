@@ -468,6 +468,23 @@ static void peer_claims(bool on)
                      LOCKSTEP_EDENIED);
 }
 
+static void newer_incarnation_dials(bool on)
+{
+    struct transport_owner owner = node_transport_owner(cluster_node(cluster, follower));
+    struct transport_handshake handshake;
+    char reason[TRANSPORT_REASON_BYTES_MAX];
+    if (!on) {
+        sleep_through(HOUR);
+        return;
+    }
+
+    node_transport_handshake(cluster_node(cluster, other), &handshake);
+    handshake.cluster_id++;
+    handshake.lineage.incarnation++;
+    ck_assert_int_eq(owner.handshake_check(owner.context, &(unsigned){RAFT_MEMBERS_MAX}, &handshake, reason),
+                     LOCKSTEP_EFOREIGN);
+}
+
 static void backup_silent(bool on)
 {
     struct backup_answer answer;
@@ -861,6 +878,7 @@ static const struct {
     {PROBLEM_TLS_OPTIONAL, plain_text, LEVEL_OK, 1, "nF: clients need no TLS.|Require it.|"},
     {PROBLEM_CRL_OUTDATED, crl_old, LEVEL_WARN, 1, "nF's revocation list is outdated.|"},
     {PROBLEM_PEER_UNKNOWN, peer_claims, LEVEL_BAD, 0, "rejects n9, which its log and file lack"},
+    {PROBLEM_SPLIT_BRAIN, newer_incarnation_dials, LEVEL_WARN, 1, "nO of another incarnation has a leader"},
     {PROBLEM_CLIENT_LIMIT_NEAR, many_clients, LEVEL_WARN, 1,
      "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise "
      "limits.connections.|lockstep status --clients --to nF:1"},
