@@ -92,8 +92,7 @@ static void backfills_judge(struct backfills_watch *watch, const Lockstep__V1__A
     const uint64_t statistics_index = application != NULL ? application->index : 0;
 
     if (strcmp(active->sha256, watch->sha256) != 0) {
-        /* A node of 0.6 does not report active_index, but its statistics also show how far it has got. */
-        const bool is_lagging = MAX(machine->active_index, statistics_index) < watch->index;
+        const bool is_lagging = machine->active_index < watch->index;
         if (is_lagging) return;
 
         watch->state = BACKFILLS_REPLACED;

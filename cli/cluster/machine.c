@@ -188,10 +188,9 @@ static int action_confirm(struct action *a)
         code = cli_confirm(a->cli, CONFIRM, a->node->cluster);
     }
 
-    /* Accept only what the plan has shown. A leader of 0.6 does not tell its risks apart. */
+    /* Accept only what the plan has shown. */
     if (plan->pause_ms != 0) a->request.pause_ms_max = 0;
     if (plan->has_risks) a->request.accepted_risks |= plan->risks;
-    if (plan->has_risks && plan->risks == 0) a->request.stop_for_risks = false;
     if (plan->has_drawbacks) a->request.stop_for_drawbacks = false;
     if (!is_about_dry_run) a->request.confirmed = true;
 
@@ -524,25 +523,6 @@ static int upgrade_await_shards(struct action *a, const struct shard_map *map)
     return code;
 }
 
-/* The leader makes the plan, and any member may be the leader by then. */
-static void upgrade_warn_of_old_members(const struct action *a)
-{
-    enum { LEVEL_WITH_COMPARISON = 700 };
-    if (strncmp(a->node->active->runtime, "managed", strlen("managed")) != 0) return;
-
-    for (size_t i = 0; i < a->node->n_members; i++) {
-        const Lockstep__V1__MachineMember *member = a->node->members[i];
-        if (!member->heard || member->format_level >= LEVEL_WITH_COMPARISON) continue;
-
-        fprintf(
-            stderr,
-            "warning: %s still runs lockstep %s; if it leads, nothing warns of rows that would be misread, or of an "
-            "index that exceeds the quota\n",
-            member->name, format_release(member->format_level).text);
-        return;
-    }
-}
-
 /* With --confirm, the pause and the findings are accepted in advance, which saves a second dry run. */
 static void upgrade_request_plan(struct action *a)
 {
@@ -575,7 +555,6 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     a.request.force = is_upgrade && cli->values[FORCE] != NULL;
 
     int code = action_prepare(&a, path);
-    if (code == EXIT_OK && is_upgrade) upgrade_warn_of_old_members(&a);
     if (code == EXIT_OK && is_upgrade) upgrade_request_plan(&a);
     if (is_upgrade) signal(SIGINT, upgrade_on_signal);
 

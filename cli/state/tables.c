@@ -175,10 +175,6 @@ static int tables_check_page(const struct entity_client *client, const struct ro
         return rc;
     }
 
-    /* A node rejects this itself, unless it runs 0.6.0 too. */
-    if (pb_list_rows_has_options(&pages->request) && !client->response.list_rows_response.knows_options)
-        return cli_fail(client->cli, EXIT_REFUSED, "list", PB_LIST_ROWS_OLD_PLUGIN_ADVICE, PB_LIST_ROWS_OLD_PLUGIN);
-
     if (!is_pinned || client->result.index == pages->index) return EXIT_OK;
     return cli_fail(client->cli, EXIT_FAILED, "list", EXPORT_ADVICE,
                     "the export is incomplete, because the state has changed and the node has no copy of the earlier "

@@ -25,8 +25,6 @@ enum { STREAK_FAULTS_MIN = 5 };
 
 enum { COLLECTED_RECORDS_MAX = 4096 }; /* more than the mailbox holds; a child may refill it while the node reads */
 
-enum { REHEARSAL_FAULT_FORMAT_LEVEL = 700 };
-
 /* The head of a MESSAGE_FAULT or a MESSAGE_REHEARSAL_FAULT. The text follows, with its frames. */
 struct fault_message {
     uint64_t position;
@@ -294,8 +292,6 @@ static void profile_add_frames(struct health *health)
 static void profile_send_fault(struct health *health, const struct listed_call *call)
 {
     const bool is_rehearsal = call->record.is_rehearsal != 0;
-    if (is_rehearsal && node_format_level(&health->replication) < REHEARSAL_FAULT_FORMAT_LEVEL) return;
-
     const uint8_t type = is_rehearsal ? MESSAGE_REHEARSAL_FAULT : MESSAGE_FAULT;
     struct fault_message head = {.position = call->record.position,
                                  .count = is_rehearsal ? call->count - call->shared_count : call->count};

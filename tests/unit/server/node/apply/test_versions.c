@@ -820,7 +820,7 @@ TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
     expect_refusal(raise_level(), "does not answer");
     isolate(follower, false);
     restart_with_build(follower, FORMAT_LEVEL); /* the way back is still open */
-    expect_refusal(raise_level(), "cannot read format level 701");
+    expect_refusal(raise_level(), "cannot read format level 801");
     restart_with_build(follower, NEXT_LEVEL);
     expect_done(operate(leader_of(cluster),
                         (struct node_machine_request){.action = NODE_MACHINE_FINALIZE_UPGRADE, .is_dry_run = true}));
@@ -846,7 +846,7 @@ TEST(old_build_neither_starts_nor_joins_after_the_raise) /* U9 */
     expect_healthy(CLUSTER_V1);
     cluster_kill(cluster, follower);
     cluster_build_install(cluster, follower, build_of_level(FORMAT_LEVEL));
-    expect_start_refused(follower, "needs a newer release (format level 701); use lockstep 0.7");
+    expect_start_refused(follower, "needs a newer release (format level 801); use lockstep 0.8");
 
     cluster_wipe(cluster, follower);
     start_node(follower);
@@ -862,7 +862,7 @@ TEST(leader_with_the_old_build_does_not_call_the_upgrade_finalized) /* U10 */
     restart_with_build(follower, NEXT_LEVEL);
     restart_with_build(other, NEXT_LEVEL);
     ck_assert_uint_eq(leader_of(cluster), leader);
-    expect_refusal(raise_level(), "runs a build that cannot read format level 701");
+    expect_refusal(raise_level(), "runs a build that cannot read format level 801");
 }
 
 TEST(member_that_has_just_stopped_keeps_its_way_back) /* U10 */
@@ -892,12 +892,12 @@ TEST(build_that_has_dropped_the_level_neither_starts_nor_joins) /* U9 */
 {
     begin();
     cluster_kill(cluster, follower);
-    cluster_build_install(cluster, follower, (struct node_build){.levels = {800, 900}});
-    expect_start_refused(follower, "too old for this release (format level 700); use lockstep 0.8 first");
+    cluster_build_install(cluster, follower, (struct node_build){.levels = {900, 1000}});
+    expect_start_refused(follower, "too old for this release (format level 800); use lockstep 0.9 first");
     cluster_wipe(cluster, follower);
     start_node(follower);
     cluster_run(cluster, 3 * SECOND);
-    expect_words(status_of(cluster, leader).members[follower].note, "use lockstep 0.7 on both");
+    expect_words(status_of(cluster, leader).members[follower].note, "use lockstep 0.8 on both");
 }
 
 /* Bootstraps a cluster with the builds of the oldest level, and stops it. */
@@ -936,7 +936,7 @@ TEST(running_cluster_passes_through_each_release_but_need_not_be_finalized) /* U
     cluster_build_install(cluster, follower, (struct node_build){0});
     ck_assert(cluster_start(cluster, follower));
     cluster_run(cluster, 3 * SECOND);
-    expect_words(status_of(cluster, leader).members[follower].note, "use lockstep 0.6 on both");
+    expect_words(status_of(cluster, leader).members[follower].note, "use lockstep 0.7 on both");
 
     for (unsigned i = 0; i < 3; i++) {
         if (i == follower) continue;

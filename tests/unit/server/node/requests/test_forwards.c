@@ -87,17 +87,16 @@ TEST(a_request_that_may_be_lost_with_a_replaced_connection_is_given_up_soon)
     ck_assert_int_eq(cluster_proposal(cluster, command)->error, LOCKSTEP_EUNKNOWN);
 }
 
-TEST_LOOP(forwarded_answer_has_the_leaders_cost_from_level_700_on, 0, 2)
+TEST(forwarded_answer_has_the_leaders_cost)
 {
-    const bool is_new = _i == 1;
-    begin_with((struct cluster_options){.format_level = is_new ? 700 : 600, .command_ns = 40 * CLUSTER_MS});
+    begin_with((struct cluster_options){.command_ns = 40 * CLUSTER_MS});
 
     const struct cluster_proposal command = outcome_of(cluster_propose(cluster, follower, true));
     ck_assert_int_eq(command.state, PROPOSAL_APPLIED);
-    ck_assert_int_eq(command.has_cost, is_new);
-    ck_assert_uint_eq(command.cost_ms, is_new ? 40 : 0);
+    ck_assert(command.has_cost);
+    ck_assert_uint_eq(command.cost_ms, 40);
 
-    /* At either level, the follower's own state machine measures the command, too. */
+    /* The follower's own state machine measures the command, too. */
     uint64_t cost_ns;
     cluster_run(cluster, SECOND);
     ck_assert(node_command_cost(cluster_node(cluster, follower), command.position, &cost_ns));
