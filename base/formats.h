@@ -40,6 +40,7 @@ enum {
     FORMAT(SSTABLE, 500, 400),       /* storage/lsm/format.h */
     FORMAT(HASHES, 200, 200),        /* server/node/apply/replays.c */
     FORMAT(ADDRESS_FILE, 600, 600),  /* storage/directory/address_file.c */
+    FORMAT(BACKUP_TIME, 800, 800),   /* storage/backup/time_file.c */
 
     /* The files of a backup. */
     FORMAT(BACKUP, 400, 400),        /* storage/backup/backup.h */
