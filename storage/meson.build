@@ -32,6 +32,7 @@ lib_storage = static_library(
   'disk_posix.c',
   'backup/restore.c',
   'backup/retention.c',
+  'backup/time_file.c',
   'log/frame.c',
   'directory/identity.c',
   'directory/inspect.c',

@@ -295,6 +295,7 @@ struct storage {
     uint32_t chunk_bytes; /* of snapshots that this node takes */
     uint64_t keep_bytes;  /* of entries to keep before a snapshot */
     uint64_t keep_ns;     /* limits the age of kept entries, in log time before the snapshot; 0 = no limit */
+    uint64_t keep_more_bytes_at_open; /* see struct storage_options */
     void (*wake)(void *context, enum storage_thread thread);
     void *wake_context;
     struct histogram *flush_times;

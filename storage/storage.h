@@ -71,6 +71,9 @@ struct storage_options {
     uint32_t chunk_bytes; /* of snapshots taken here; 0 = SNAPSHOT_CHUNK_BYTES; at most SNAPSHOT_CHUNK_BYTES_MAX */
     uint64_t keep_bytes;  /* keep this many bytes of entries before a snapshot, for peers that are slightly behind */
     uint64_t keep_ns;     /* but no entry that is older than the snapshot by more log time; 0 = no limit */
+    /* In place of storage_keep_more(), until the first new snapshot. A node that is only starting cannot tell yet whether
+     * a backup needs the log that the previous process has kept. */
+    uint64_t keep_more_bytes_at_open;
 
     uint32_t group;
     raft_member member_id;

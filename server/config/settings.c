@@ -96,7 +96,7 @@ const struct setting settings[] = {
      "24h",
      "Triggers a snapshot once the last one has reached this age, unless no log entry has followed it. Log compaction "
      "removes the entries of this age that a snapshot covers. Deleted data is also erased from the SSTables once in "
-     "each such period."},
+     "each such period. Members retain extra log for a continuous backup that has been down for up to this long."},
     {"storage.snapshot_work", KIND_DURATION, FIELD(node.snapshot_work_ns), 10 * MS, 86400000 * MS, "2s",
      "Triggers a snapshot after this much time spent applying commands, or four times the duration of the last "
      "snapshot, whichever is longer. This is roughly how long the state machine may have to replay the log after a "

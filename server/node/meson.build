@@ -4,6 +4,7 @@
 lib_node = static_library(
   'node',
   'common/common.c',
+  'common/hashes_file.c',
   'common/problem_text.c',
   'common/problems.c',
   'common/telemetry.c',
@@ -51,6 +52,7 @@ lib_node = static_library(
   'apply/verification.c',
   'apply/versions.c',
   'apply/watchdog.c',
+  'requests/backup_ages.c',
   'requests/backups.c',
   'requests/events.c',
   'requests/forwards.c',

@@ -23,7 +23,8 @@
     X(apply, lag) X(health, member_health) X(health, overview) X(health, quota) X(health, cluster_health) \
     X(apply, reports) X(replication, peers) X(replication, peer_status) X(requests, unknown_outcomes) \
     X(apply, progress) X(membership, handover) X(apply, flushes) X(health, profile) X(apply, delay) \
-    X(apply, query_waits) X(requests, keys) X(apply, manual_snapshot) X(replication, incarnations)
+    X(apply, query_waits) X(requests, keys) X(apply, manual_snapshot) X(replication, incarnations) \
+    X(requests, backup_ages)
 /* clang-format on */
 
 int node_modules_open(struct node *node)

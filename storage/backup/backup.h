@@ -33,7 +33,7 @@
 #include "storage/snapshot/snapshot.h"
 
 /* A marker file in the data directory, dated with the newest backup made from this node. The file is empty unless
- * that backup is continuous. Used only for status reports. */
+ * that backup is continuous. It is not flushed; time_file.h has the durable record of a continuous backup. */
 #define BACKUP_MARK "backed-up"
 
 struct backup_head {

@@ -310,6 +310,7 @@ static struct storage *storage_allocate(const struct storage_options *options)
     s->chunk_bytes = options->chunk_bytes != 0 ? options->chunk_bytes : SNAPSHOT_CHUNK_BYTES;
     s->keep_bytes = options->keep_bytes;
     s->keep_ns = options->keep_ns;
+    s->keep_more_bytes_at_open = options->keep_more_bytes_at_open;
     lk_assert(s->chunk_bytes <= SNAPSHOT_CHUNK_BYTES_MAX);
     return s;
 }

@@ -419,11 +419,11 @@ static int fill_snapshot(struct storage *s, struct kv_txn *txn, struct table_sta
 }
 
 /* Work out how much of the log to compact. compaction_step() does the work. */
-static void compact_begin(struct storage *s)
+static void compact_begin(struct storage *s, uint64_t keep_more_bytes)
 {
     const struct table_state *table = &s->log.table;
     uint64_t keep_bytes = s->keep_bytes;
-    if (keep_bytes != UINT64_MAX) keep_bytes += s->shared.keep_more_bytes;
+    if (keep_bytes != UINT64_MAX) keep_bytes += keep_more_bytes;
     keep_bytes = MIN(keep_bytes, budget_log_bytes(s->from_log.space_bytes) / 2); /* the rest is for the next interval */
     atomic_store_explicit(&s->from_log.log_over_budget, false, memory_order_relaxed);
 
@@ -479,7 +479,7 @@ static bool newest_replace(struct storage *s, const char *name, const struct sto
     replaced_file_remove(s, &before);
     atomic_store_explicit(&s->shared.corrupt_snapshot, 0, memory_order_relaxed);
     storage_space_measure(s);
-    compact_begin(s);
+    compact_begin(s, s->shared.keep_more_bytes);
     show_snapshot(s);
     return true;
 }
@@ -1054,7 +1054,7 @@ int storage_snapshot_recover(struct storage *s)
                                           .stored = table->last_index,
                                           .last = ring_last(s->ring).index};
 
-    compact_begin(s);
+    compact_begin(s, s->keep_more_bytes_at_open);
     newest_show(s);
     return rc == LOCKSTEP_ENOTFOUND ? 0 : rc;
 }

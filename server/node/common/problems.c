@@ -918,8 +918,8 @@ const struct problem_kind problem_kinds[] = {
             .meaning =
                 "`lockstep backup follow` has reported to this cluster before, but not for five minutes. Its process "
                 "has exited, its disk is full, or it cannot reach the cluster. The leader shows the problem.",
-            .by_itself = "The members keep more of the log for an hour, so that the backup can continue without a gap. "
-                         "After a day the problem is no longer shown.",
+            .by_itself = "The members keep more of the log for `storage.snapshot_age`, so that the backup can continue "
+                         "without a gap. After a day the problem is no longer shown.",
             .to_do = "Start the backup again, or fix the cause that its log names. `lockstep backup verify --list` "
                      "shows whether a gap was left.",
         },

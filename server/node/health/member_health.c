@@ -495,7 +495,7 @@ void node_health_describe(struct health *health, const struct node_status *statu
     own->health = (struct member_health){.bytes = sizeof own->health, .figures = health_figures(health, status)};
     own->health.settings = health->host.settings;
     own->quota = node_quota_lowering(health);
-    own->health.figures.backups = node_backups_own(&health->requests);
+    own->health.figures.backups = node_backups_to_report(&health->requests);
 
     state->role = (uint8_t)health_role_of(status);
     if (health->stopping || node_removal_is_known(&health->replication))

@@ -28,7 +28,7 @@ struct overview_figures {
     uint64_t disk_free_bytes, disk_total_bytes, memory_bytes;
     /* Of the last second. */
     uint32_t commands_per_second, commit_p50_us, commit_p99_us, flush_p99_us;
-    struct backup_ages backups; /* of those that were made at this member */
+    struct backup_ages backups; /* node_backups_to_report() */
 };
 
 struct overview_node {

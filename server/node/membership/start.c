@@ -13,6 +13,7 @@
 #include "server/node/apply/reports.h"
 #include "server/node/apply/snapshots.h"
 #include "server/node/apply/versions.h"
+#include "server/node/common/hashes_file.h"
 #include "server/node/membership/membership.h"
 
 static void storage_wake(void *context, enum storage_thread thread)
@@ -129,6 +130,7 @@ void node_storage_options(struct membership *membership, struct storage_options 
         .chunk_bytes = o->chunk_bytes,
         .keep_bytes = membership->options.snapshot_after_bytes / 4,
         .keep_ns = o->snapshot_age_ns,
+        .keep_more_bytes_at_open = node_backups_keep_bytes_max(o),
         .wake = storage_wake,
         .wake_context = &membership->common,
         .flush_times = &membership->durations.flush,
@@ -280,6 +282,7 @@ int node_start(struct membership *membership, char *why, size_t why_capacity)
     }
 
     rc = node_check_bootstrap(options, &membership->identity.bootstrap, why, why_capacity);
+    if (rc == 0) rc = node_hashes_file_check(options->disk, options->data_directory, why, why_capacity);
     if (rc == 0) rc = node_become_operational(membership, why, why_capacity);
 
     /* EUNAVAILABLE means that a repair has begun, which continues in the loop. */

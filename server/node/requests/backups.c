@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backups.c - gives the parts of a backup to clients (node_backup()), and knows how old the newest backup is.
+/* backups.c - gives the parts of a backup to clients (node_backup()), and keeps the log for them.
  * cli/README.md words the rules.
  * Thread: loop, except the functions that use the disk.
  * Owns: the waiting requests, and the buffer of the one that is read.
@@ -13,7 +13,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "base/text.h"
 #include "server/node/apply/machine.h"
 #include "server/node/apply/versions.h"
 #include "server/node/requests/requests.h"
@@ -22,19 +21,11 @@
 enum {
     BACKUP_JOBS_MAX = 32,
     BACKUP_BUFFER_BYTES = MAX(BACKUP_ANSWER_BYTES + SNAPSHOT_CHUNK_BYTES_MAX, (int)LSM_BATCH_BYTES_MAX),
-    KEEP_INTERVALS = 3,      /* extra log for a continuous backup, in units of snapshot_after_bytes */
-    KEEP_PARTS_OF_MAP = 32,  /* but the map must never become full */
-    KEEP_MS = 3600000,       /* how long the extra log stays after a continuous backup's last report */
-    STALLED_MS = 300000,     /* a continuous backup of this age is a problem, */
-    FORGOTTEN_MS = 86400000, /* up to this age */
+    KEEP_INTERVALS = 3,     /* extra log for a continuous backup, in units of snapshot_after_bytes */
+    KEEP_PARTS_OF_MAP = 32, /* but the map must never become full */
 };
 #define BACKUP_INDEX_WAIT_NS (1000 * NODE_MS)  /* then the client should ask another member */
 #define BACKUP_KEEP_NS       (30000 * NODE_MS) /* how long the snapshot and its log stay after a request */
-#define BACKUP_MARK_NS       (60000 * NODE_MS)
-
-#define BACKUP_AGE_MS_MAX (UINT64_C(1) << 40) /* 35 years; ages are untrusted, and sums must not overflow */
-
-enum { AGE_OF_ANY, AGE_OF_CONTINUOUS, AGE_KINDS };
 
 struct backup_job {
     struct backup_request request;
@@ -43,10 +34,6 @@ struct backup_job {
     bool waits;           /* for the leader's index */
     log_position reached; /* by the state machine, when the request arrived */
     struct backup_answer answer;
-};
-
-struct backup_age {
-    uint64_t age_ms, at_ns; /* the age at that time; age_ms 0 = there is no backup */
 };
 
 struct node_backups {
@@ -58,104 +45,20 @@ struct node_backups {
     struct backup_head head;
     uint8_t *buffer;               /* allocated at the first request */
     struct lsm_export_tally tally; /* of the backup that began to read pairs last; thread: control */
-    uint64_t keep_until_ns, mark_again_ns;
-    bool has_read_mark;
-    struct backup_age own[AGE_KINDS];   /* reported to this node */
-    struct backup_age known[AGE_KINDS]; /* reported to any member */
+    uint64_t keep_until_ns;
 };
-
-/* --- the age of backups --- */
-
-static uint64_t backup_age_ms(const struct requests *requests, const struct backup_age *age)
-{
-    return age->age_ms == 0 ? 0 : age->age_ms + (requests->now_ns - age->at_ns) / NODE_MS;
-}
-
-static void backup_age_lower(const struct requests *requests, struct backup_age *age, uint64_t age_ms)
-{
-    if (age_ms == 0 || (age->age_ms != 0 && backup_age_ms(requests, age) <= age_ms)) return;
-    *age = (struct backup_age){.age_ms = MIN(age_ms, BACKUP_AGE_MS_MAX), .at_ns = requests->now_ns};
-}
-
-struct backup_ages node_backups_own(const struct requests *requests)
-{
-    return (struct backup_ages){backup_age_ms(requests, &requests->backups->own[AGE_OF_ANY]),
-                                backup_age_ms(requests, &requests->backups->own[AGE_OF_CONTINUOUS])};
-}
-
-struct backup_ages node_backups_known(const struct requests *requests)
-{
-    return (struct backup_ages){backup_age_ms(requests, &requests->backups->known[AGE_OF_ANY]),
-                                backup_age_ms(requests, &requests->backups->known[AGE_OF_CONTINUOUS])};
-}
-
-/* An age is never passed on: each trip between two members would make the backup look a little younger. */
-void node_backups_hear(struct requests *requests, struct backup_ages ages)
-{
-    backup_age_lower(requests, &requests->backups->known[AGE_OF_ANY], ages.newest_ms);
-    backup_age_lower(requests, &requests->backups->known[AGE_OF_CONTINUOUS], ages.continuous_ms);
-}
-
-static void backups_note(struct requests *requests, uint64_t age_ms, bool is_continuous)
-{
-    age_ms = MAX(age_ms, 1); /* 0 would mean no backup */
-    backup_age_lower(requests, &requests->backups->own[AGE_OF_ANY], age_ms);
-    if (is_continuous) backup_age_lower(requests, &requests->backups->own[AGE_OF_CONTINUOUS], age_ms);
-
-    node_backups_hear(requests, node_backups_own(requests));
-}
-
-/* Records a completed backup. Returns whether to rewrite the marker file, which preserves the age across restarts. */
-static bool backups_done(struct requests *requests, const struct backup_request *request)
-{
-    struct node_backups *b = requests->backups;
-    if (request->cluster_id != replication_cluster_id(&requests->replication)) return false;
-    backups_note(requests, request->age_ms, request->is_continuous);
-
-    /* A continuous backup reports often, so limit the writes. */
-    if (request->is_continuous && requests->now_ns < b->mark_again_ns) return false;
-    b->mark_again_ns = requests->now_ns + BACKUP_MARK_NS;
-    return true;
-}
-
-/* Takes the age of the last backup before this process started from the marker file, once. */
-static void backups_read_mark(struct requests *requests)
-{
-    int64_t made_s = requests->host.backup_s;
-    if (requests->backups->has_read_mark || made_s <= 0) return;
-
-    uint64_t now_ms = requests->env.wall_ns(requests->env.context) / NODE_MS;
-    requests->backups->has_read_mark = true;
-    if ((uint64_t)made_s <= now_ms / 1000)
-        backups_note(requests, now_ms - (uint64_t)made_s * 1000, requests->host.backup_is_continuous);
-}
-
-/* Thread: control. The mark is only shown, so it needs no flush, and an error does not matter. */
-static void backups_write_mark(const struct requests *requests, bool is_continuous)
-{
-    const struct disk *disk = requests->options.disk;
-    struct disk_file *file = NULL;
-    char path[STORAGE_PATH_BYTES_MAX];
-    if (storage_path(path, requests->options.data_directory, BACKUP_MARK) != 0) return;
-
-    /* The file's modification time is the time of the backup, and a non-empty file means a continuous backup. */
-    (void)disk->unlink(disk->context, path);
-    if (disk->open(disk->context, path, DISK_CREATE | DISK_EXCLUSIVE, &file) == 0 && is_continuous)
-        (void)disk->pwritev(file, &(struct iovec){(char[]){'\n'}, 1}, 1, 0);
-    disk->close(file);
-}
 
 /* --- what the node keeps --- */
 
+uint64_t node_backups_keep_bytes_max(const struct node_options *options)
+{
+    return MIN(KEEP_INTERVALS * options->snapshot_after_bytes, options->map_bytes / KEEP_PARTS_OF_MAP);
+}
+
 uint64_t node_backups_keep_bytes(const struct requests *requests)
 {
-    const struct node_backups *b = requests->backups;
-    uint64_t age_ms = backup_age_ms(requests, &b->known[AGE_OF_CONTINUOUS]);
-    bool is_wanted = requests->now_ns < b->keep_until_ns || (age_ms != 0 && age_ms < KEEP_MS);
-    if (!is_wanted) return 0;
-
-    return MIN(KEEP_INTERVALS * requests->options.snapshot_after_bytes,
-               requests->options.map_bytes / KEEP_PARTS_OF_MAP);
+    bool is_wanted = requests->now_ns < requests->backups->keep_until_ns || node_backups_expect_continuous(requests);
+    return is_wanted ? node_backups_keep_bytes_max(&requests->options) : 0;
 }
 
 /* --- reading the parts. Thread: control --- */
@@ -265,7 +168,9 @@ static int backup_read_version(struct requests *requests, struct backup_job *job
     int rc = version_file_chunk(requests->options.disk, requests->options.data_directory, &job->request.sha256,
                                 job->request.offset, buffer, BACKUP_ANSWER_BYTES, &job->answer.count,
                                 &job->answer.total_bytes);
-    return rc == 0 ? 0 : LOCKSTEP_EGONE;
+
+    /* A lack of memory or descriptors passes, and must not make a continuous backup give up this part of the log. */
+    return rc == 0 || rc == LOCKSTEP_ENOMEM ? rc : LOCKSTEP_EGONE;
 }
 
 static void backups_control_work(struct requests *requests)
@@ -282,7 +187,7 @@ static void backups_control_work(struct requests *requests)
 
     int rc = 0;
     if (b->job.request.part == BACKUP_DONE)
-        backups_write_mark(requests, b->job.request.is_continuous);
+        node_backups_write_files(requests, b->job.request.is_continuous);
     else
         rc = readers[b->job.request.part](requests, &b->job, b->buffer);
 
@@ -352,7 +257,9 @@ static bool backup_begin(struct requests *requests, struct backup_job *job)
 {
     struct node_backups *b = requests->backups;
     struct backup_request *request = &job->request;
-    if (request->part == BACKUP_DONE) return backups_done(requests, request);
+    if (request->part == BACKUP_DONE)
+        return request->cluster_id == replication_cluster_id(&requests->replication) &&
+               node_backups_note(requests, request->age_ms, request->is_continuous);
     if (request->part == BACKUP_NEWEST) {
         struct storage_status status;
         storage_status_read(requests->storage, &status);
@@ -461,18 +368,6 @@ void node_backups_step(struct requests *requests)
         has_buffer = false; /* an iteration copies a single answer */
         node_wake(requests, NODE_LOOP);
     }
-
-    backups_read_mark(requests);
 }
 
-static void backups_status(const struct requests *requests, struct node_status *ret)
-{
-    uint64_t age_ms = node_backups_known(requests).continuous_ms;
-    if (node_is_operational(requests) && raft_is_leader(requests->raft) && age_ms >= STALLED_MS &&
-        age_ms < FORGOTTEN_MS)
-        node_warn(ret, PROBLEM_BACKUP_STALLED, "the continuous backup has stored nothing for %s",
-                  text_about_duration(age_ms).text);
-}
-
-const struct requests_module node_backups_module = {NODE_STATE(backups), .control_work = backups_control_work,
-                                                    .status = backups_status};
+const struct requests_module node_backups_module = {NODE_STATE(backups), .control_work = backups_control_work};

@@ -21,6 +21,7 @@ struct requests {
     NODE_LAYER_BELOW(apply);
 
     /* Each of these structs is defined in the file of its name. */
+    struct node_backup_ages *backup_ages;
     struct node_backups *backups;
     struct node_unknown_outcomes *unknown_outcomes;
     struct node_events *events;
@@ -51,17 +52,27 @@ int requests_backup(struct requests *requests, const struct backup_request *requ
 void requests_machine_request(struct requests *requests, const struct node_machine_request *request,
                               bool members_change, struct node_machine_result *ret);
 
-/* --- backups.c: gives the parts of a backup to clients (node_backup()), and knows how old the newest backup is. */
+/* --- backups.c: gives the parts of a backup to clients (node_backup()), and keeps the log for them. */
 /* The answer to a question for the leader's index. */
 void node_backups_index(struct requests *requests, uint64_t tag, const struct reply *answer);
-/* How many more bytes of the log this node keeps for backups. */
+/* How many more bytes of the log this node keeps for backups now, and at most. */
 uint64_t node_backups_keep_bytes(const struct requests *requests);
+uint64_t node_backups_keep_bytes_max(const struct node_options *options);
 
-/* The backups that clients have reported to this node, and those that any member knows of. */
-struct backup_ages node_backups_own(const struct requests *requests);
+/* --- backup_ages.c: knows how old the cluster's newest backups are. */
+extern const struct requests_module node_backup_ages_module;
+requests_step node_backup_ages_step;
+/* A client has completed a backup. Returns whether node_backups_write_files() must run before the client's answer. */
+bool node_backups_note(struct requests *requests, uint64_t age_ms, bool is_continuous);
+/* Thread: control. */
+void node_backups_write_files(struct requests *requests, bool is_continuous);
+/* The backups that clients have reported to any member. */
 struct backup_ages node_backups_known(const struct requests *requests);
-/* Another member has reported its own backups. */
+/* The ages for this node's report to the other members, and those from another member's report. */
+struct backup_ages node_backups_to_report(const struct requests *requests);
 void node_backups_hear(struct requests *requests, struct backup_ages ages);
+/* Whether a continuous backup may have reported within storage.snapshot_age. */
+bool node_backups_expect_continuous(const struct requests *requests);
 
 /* --- unknown_outcomes.c: determines the outcome of a traced command after its leader was lost. */
 /* How to recognise a command in the log (M13). */

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_backups_continuous.c - the continuous backup: its files, their expiry, and faults. */
 #include "storage/backup/retention.h"
+#include "storage/backup/time_file.h"
+#include "tests/unit/server/node/disputes.h"
 #include "tests/unit/server/node/requests/backups.h"
 
 TEST_FIXTURE(set_up, tear_down);
@@ -672,4 +674,139 @@ TEST(what_a_round_has_stored_survives_faults_of_members_and_of_the_backup_host)
         log_position p = 1 + random_below(random, last);
         expect_restored("b", position(p), p);
     }
+}
+
+/* --- the log that members keep while the backup is down --- */
+
+static void begin_and_stop_following(void)
+{
+    begin();
+    for (int i = 0; i < 2; i++) write_and_follow();
+    follow_stop();
+    let_hold_end();
+}
+
+/* Two snapshots' worth, which only fits into the log that is kept for a backup. */
+static void write_beyond_snapshots(void)
+{
+    propose_many(cluster, leader_of(cluster), 300, 10);
+    cluster_run(cluster, SECOND);
+}
+
+static void expect_no_gap(void)
+{
+    expect_ok(follow_round());
+    ck_assert_uint_eq(events[FOLLOW_GAP], 0);
+    ck_assert_uint_eq(range_count(NULL), 1);
+}
+
+static bool keeps_log_for_backup(unsigned i)
+{
+    return node_backups_keep_bytes(&cluster_node(cluster, i)->requests) != 0;
+}
+
+TEST(the_log_is_kept_for_the_snapshot_age_after_the_last_report)
+{
+    begin_and_stop_following();
+    for (unsigned i = 0; i < node_count; i++) cluster_node(cluster, i)->options.snapshot_age_ns = 24 * HOUR;
+    sleep_through(23 * HOUR);
+    write_beyond_snapshots();
+    expect_no_gap();
+
+    sleep_through(25 * HOUR);
+    for (unsigned i = 0; i < node_count; i++) ck_assert(!keeps_log_for_backup(i));
+}
+
+TEST_LOOP(the_log_is_kept_through_a_power_cut_without_the_member_that_got_the_reports, 0, 2)
+{
+    const bool writes_first = _i == 0;
+    begin_and_stop_following();
+    const unsigned lost = asked[0];
+    if (writes_first) write_beyond_snapshots();
+
+    for (unsigned i = 0; i < node_count; i++) cluster_crash(cluster, i);
+    for (unsigned i = 0; i < node_count; i++)
+        if (i != lost) start_node(i);
+    cluster_run(cluster, 3 * SECOND);
+    if (!writes_first) write_beyond_snapshots();
+
+    expect_no_gap();
+}
+
+TEST(a_report_is_durable_once_it_is_answered_and_a_single_backup_does_not_replace_it)
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    for (int i = 0; i < 2; i++) expect_ok(follow_round());
+    power_cut_everywhere();
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert(keeps_log_for_backup(0));
+
+    expect_ok(create("f/one", false));
+    power_cut_everywhere();
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert(keeps_log_for_backup(0));
+}
+
+TEST(new_members_learn_of_a_backup_that_is_down_and_it_never_looks_younger)
+{
+    begin_and_stop_following();
+    const uint64_t stopped_ns = cluster_wall_ns(cluster);
+    for (unsigned i = 0; i < node_count; i++) {
+        replace_member((asked[0] + i) % node_count);
+        cluster_run(cluster, 3 * SECOND);
+    }
+
+    for (unsigned i = 0; i < node_count; i++) {
+        const uint64_t age_ms = node_backups_known(&cluster_node(cluster, i)->requests).continuous_ms;
+        ck_assert_uint_ge(age_ms, 30000 + (cluster_wall_ns(cluster) - stopped_ns) / CLUSTER_MS);
+    }
+
+    power_cut_everywhere();
+    cluster_run(cluster, 3 * SECOND);
+    write_beyond_snapshots();
+    expect_no_gap();
+}
+
+TEST(reports_that_have_waited_for_a_suspended_member_do_not_make_the_backup_younger)
+{
+    begin_and_stop_following();
+    cluster_pause(cluster, other, true);
+    cluster_run(cluster, SECOND);
+    sleep_through(HOUR);
+
+    for (unsigned i = 0; i < node_count; i++)
+        ck_assert_uint_ge(node_backups_known(&cluster_node(cluster, i)->requests).continuous_ms, HOUR / CLUSTER_MS);
+}
+
+TEST_LOOP(a_member_that_cannot_tell_the_age_of_the_backup_keeps_the_log, 0, 2)
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    ck_assert(!keeps_log_for_backup(0));
+    for (int i = 0; i < 2; i++) expect_ok(follow_round());
+    cluster_kill(cluster, 0);
+
+    uint64_t bytes = 0;
+    uint8_t *file = cluster_file(cluster, 0, BACKUP_TIME_FILE_NAME, &bytes);
+    ck_assert_ptr_nonnull(file);
+    if (_i == 0) memset(file, 0xff, bytes);
+    if (_i == 1) cluster_wall_clock(cluster, 0, -(int64_t)HOUR);
+
+    start_node(0);
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert(keeps_log_for_backup(0));
+    ck_assert_uint_eq(node_backups_known(&cluster_node(cluster, 0)->requests).continuous_ms, 0);
+}
+
+TEST(a_member_records_the_backup_once_its_disk_has_space)
+{
+    begin();
+    const unsigned full = (asked[0] + 1) % node_count;
+    uint64_t bytes = 0;
+    cluster_files_full(cluster, full, true);
+    for (int i = 0; i < 2; i++) expect_ok(follow_round());
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert_ptr_null(cluster_file(cluster, full, BACKUP_TIME_FILE_NAME, &bytes));
+
+    cluster_files_full(cluster, full, false);
+    run_until(cluster_file(cluster, full, BACKUP_TIME_FILE_NAME, &bytes) != NULL, 10 * SECOND);
 }
