@@ -9,10 +9,20 @@
 #include <poll.h>
 
 #include "base/text.h"
+#include "base/units.h"
 #include "cli/data/offline.h"
 #include "clients/c/call.h"
 
-enum { BUSY_PAUSE_MS = 100 };
+enum { BUSY_PAUSE_MS = 100, ABSENT_MEMBER_WAIT_MS = 10000 /* the default of --timeout */ };
+
+/* The endpoints that have answered one request without the data. */
+struct link_refusals {
+    uint64_t endpoints; /* a bit for each */
+    uint64_t first_ns;
+    bool is_gone; /* one of them belongs to the backup's cluster */
+    bool has_warned;
+};
+static_assert(LOCKSTEP_ENDPOINTS_MAX < 64, "a bit for each endpoint");
 
 static void link_progress(void *context, const struct backup_summary *summary, uint64_t snapshot_bytes)
 {
@@ -56,6 +66,32 @@ void backup_link_tell_members(const struct backup_link *link, struct lockstep_cl
         client_endpoint_learn(client, link->response->members[i]);
 }
 
+/* Record that the current endpoint lacks the data, and move to the next one. Returns whether to ask again.
+ *
+ * Members compact their logs independently, so data is gone only if none of them has it. The client library passes over
+ * an endpoint that is down or slow to connect, so the same ones may answer again. A log entry or a plugin cannot be
+ * replaced, so a request for one then waits for the others. A snapshot can, by a newer one. */
+static bool link_try_next_member(struct backup_link *link, enum backup_part part, struct link_refusals *refusals)
+{
+    const uint64_t endpoint = UINT64_C(1) << client_endpoint_current(link->client);
+    const uint64_t all_endpoints = (UINT64_C(1) << client_endpoint_leave(link->client)) - 1;
+    const bool is_repeated = (refusals->endpoints & endpoint) != 0;
+    if (refusals->endpoints == 0) refusals->first_ns = cli_now_ns();
+    refusals->endpoints |= endpoint;
+
+    if (refusals->endpoints == all_endpoints) return false;
+    if (!is_repeated) return true;
+    if (!refusals->is_gone || (part != BACKUP_ENTRIES && part != BACKUP_FILE)) return false;
+
+    const uint64_t wait_ms = link->cli->timeout_ms != 0 ? link->cli->timeout_ms : ABSENT_MEMBER_WAIT_MS;
+    if (cli_now_ns() - refusals->first_ns >= wait_ms * NS_PER_MS) return false;
+
+    if (!refusals->has_warned && link->waits_for_member != NULL) link->waits_for_member(link->context, wait_ms);
+    refusals->has_warned = true;
+    (void)poll(NULL, 0, BUSY_PAUSE_MS);
+    return true;
+}
+
 /* Fetch one chunk of the backup from any member that has it. The answer is valid until the next call. Returns EGONE
  * if the members have compacted the data. If only other clusters answer, the result is 0, and the caller sees their
  * id in the answer. */
@@ -79,10 +115,9 @@ static int link_ask(void *context, const struct backup_request *request, struct 
     message.cursor = (ProtobufCBinaryData){request->cursor_bytes, (uint8_t *)(uintptr_t)request->cursor};
     if (request->part == BACKUP_FILE) message.sha256 = (ProtobufCBinaryData){sizeof id.sha256, id.sha256};
 
-    /* Members compact their logs independently, so data is gone only if no endpoint can serve it. */
-    bool is_gone = false;
+    struct link_refusals refusals = {0};
     const uint32_t first_endpoint = client_endpoint_current(link->client);
-    for (uint32_t refusals = 0;;) {
+    for (;;) {
         int rc = link_call(link, &message, why, why_capacity);
         if (rc != 0) return rc;
 
@@ -92,20 +127,20 @@ static int link_ask(void *context, const struct backup_request *request, struct 
 
         /* A member of an earlier incarnation may still run. */
         bool is_foreign = !backup_is_first_request(request) && r->cluster_id != request->cluster_id;
-        is_gone |= r->gone && !is_foreign;
+        refusals.is_gone |= r->gone && !is_foreign;
         if (r->busy && !is_foreign) {
             if (link->ops.progress != NULL)
                 show_progress(&link->shown_ns, "waiting", 0, 1, "for the member's state machine");
             (void)poll(NULL, 0, BUSY_PAUSE_MS);
         } else if (!r->gone && !is_foreign) {
             return 0;
-        } else if (++refusals >= client_endpoint_leave(link->client)) {
+        } else if (!link_try_next_member(link, request->part, &refusals)) {
             /* The first member has lost its snapshot, perhaps to corruption. It could offer the same one again, so the
              * next attempt must begin at another member. */
             if (request->part == BACKUP_SNAPSHOT || request->part == BACKUP_PAIRS)
                 client_endpoint_select_after(link->client, first_endpoint);
 
-            return is_gone ? LOCKSTEP_EGONE : 0;
+            return refusals.is_gone ? LOCKSTEP_EGONE : 0;
         }
     }
 }

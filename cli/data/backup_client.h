@@ -13,6 +13,8 @@ struct backup_link {
     struct backup_client ops;
     /* Called before each request and while a member is busy. false: give the request up, with ECLOSED. May be NULL. */
     bool (*should_continue)(void *context);
+    /* Called once if a request begins to wait for an absent member, because no other has its data. May be NULL. */
+    void (*waits_for_member)(void *context, uint64_t wait_ms);
     void *context;
     bool is_quiet; /* say nothing about a request that takes long */
 

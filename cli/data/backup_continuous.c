@@ -25,6 +25,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/path.h"
 #include "base/text.h"
 #include "cli/data/backup_client.h"
 #include "cli/data/backup_points.h"
@@ -102,6 +103,15 @@ static void follower_on_event(void *context, enum follow_event event, const char
     char line[BACKUP_WHY_BYTES] = "";
     text_append(line, sizeof line, "%s%s", event == FOLLOW_GAP ? ((struct follower *)context)->name : "", text);
     follower_log(event == FOLLOW_GAP || event == FOLLOW_CORRUPT ? "warn" : "info", names[event], line);
+}
+
+static void follower_on_absent_member(void *context, uint64_t wait_ms)
+{
+    char line[BACKUP_WHY_BYTES];
+    text_format(line, sizeof line,
+                "%sno reachable member has the next part of the log; waiting up to %s for the others",
+                ((struct follower *)context)->name, text_about_duration(wait_ms).text);
+    follower_log("warn", "stalls", line);
 }
 
 /* Log a failure at most once per minute, and log the recovery unless `resumed` is NULL. */
@@ -189,7 +199,8 @@ static int follower_open(uint32_t number, char *why, size_t why_capacity)
     backup_link_prepare(&f->for_bases, backup.cli, false);
     f->for_log.is_quiet = f->for_bases.is_quiet = true;
     f->for_bases.should_continue = follower_step;
-    f->for_bases.context = f;
+    f->for_log.waits_for_member = follower_on_absent_member;
+    f->for_log.context = f->for_bases.context = f;
 
     int rc = backup_follow_open(&options, &f->follow, why, why_capacity);
     const int holder = rc == LOCKSTEP_ELOCKED ? follower_find_lock_holder(options.directory) : 0;
@@ -682,7 +693,8 @@ const struct command command_backup_follow = {
                "point-in-time recovery. You need the \"backup\" permission.\n"
                "  lockstep backup follow /backup --from 10.0.0.2:7401 --keep 30d\n"
                "The backup resumes after a failover or a restart. If the members have already compacted the next "
-               "entries, it reports the gap and takes a new base backup. Only files that end in .new ever change, "
+               "entries, it waits up to --timeout for any that are down, then reports the gap and takes a new base "
+               "backup. Only files that end in .new ever change, "
                "and no two hosts use a name for different contents, so you can copy DIR with any tool.\n"
                "DIR remembers a --keep beyond 7d, so only that flag shortens the retention period.\n"
                "With shards, DIR holds all shards, and each round adds a consistent restore point without blocking "
@@ -806,7 +818,7 @@ int backup_list_run(const struct cli *cli)
 
     for (uint32_t shard = 1; rc == 0 && shard <= (has_shards ? SHARDS_MAX : 1); shard++) {
         const struct archive_path folder = points_shard_folder(cli->words[0], shard);
-        if (access(folder.text, F_OK) == 0) rc = archives_show(output, folder.text, &shown, why);
+        if (path_may_exist(folder.text)) rc = archives_show(output, folder.text, &shown, why);
     }
 
     if (output != NULL)
