@@ -19,6 +19,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/path.h"
 #include "base/text.h"
 #include "proto/tls/internal.h"
 
@@ -297,7 +298,7 @@ static int authority_make(struct pem_pair *ca, struct certificate_request reques
         if (rc == 0) rc = old_key_keep(request.folder, why);
         if (rc != 0) return rc;
         before = x509_describe(ca->list.at[0]).holder;
-    } else if (access(ca->list_path, F_OK) == 0 || access(ca->key_path, F_OK) == 0) {
+    } else if (path_may_exist(ca->list_path) || path_may_exist(ca->key_path)) {
         return tls_explain(why, LOCKSTEP_EEXIST, "%s has a CA already; to replace it, begin with --rotate",
                            request.folder);
     }
@@ -361,7 +362,7 @@ static int authority_sign(struct pem_pair *ca, struct certificate_request reques
     pem_pair_open(&pair, request.folder, request.name);
     rc = renewal_check(pair.list_path, request.kind, why);
     if (rc == 0) rc = renewal_avoid_revoked_key(pair.list_path, &request, why);
-    if (rc == 0 && !request.new_key && access(pair.key_path, F_OK) == 0)
+    if (rc == 0 && !request.new_key && path_may_exist(pair.key_path))
         rc = x509_key_read(pair.key_path, false, &pair.key, why);
     if (rc == 0) rc = pem_pair_issue(&pair, ca, &request, why);
 

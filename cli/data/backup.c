@@ -15,6 +15,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/file.h>
 #include <unistd.h>
 
 #include "base/text.h"
@@ -25,6 +26,7 @@
 #include "cli/kit/plugin_argument.h"
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
+#include "server/node/common/hashes_file.h"
 #include "statemachine/runner/loader/elf_file.h"
 
 static Output__Backup *output_backup(const char *file, const struct backup_summary *s)
@@ -130,6 +132,12 @@ static int create_offline(const struct cli *cli, const struct backup_target *tar
     if (code == EXIT_REFUSED) fputs("  or omit the directory to back up the running cluster\n", stderr);
     if (code != EXIT_OK) return code;
 
+    const int unreadable = node_hashes_file_check(disk_posix(), cli->words[0], why, sizeof why);
+    if (unreadable != 0) {
+        inspect_close(inspection);
+        return offline_fail(cli, unreadable, why);
+    }
+
     /* A diverged replica's snapshot may be wrong, so a running node rejects a backup, too (D2). */
     const struct inspect_view *v = inspect_view(inspection);
     const raft_index diverged_at = offline_diverged_at(cli->words[0], v);
@@ -186,9 +194,14 @@ static int create_online(const struct cli *cli, const struct backup_target *targ
 
 static char unfinished_path[STORAGE_PATH_BYTES_MAX];
 
+/* Remove the unfinished file, unless it belongs to another backup. Closing all descriptors releases the lock only if
+ * this process holds it. */
 static void create_on_signal(int number)
 {
-    unlink(unfinished_path);
+    closefrom(STDERR_FILENO + 1);
+    const int fd = open(unfinished_path, O_RDWR | O_CLOEXEC);
+    if (fd >= 0 && flock(fd, LOCK_EX | LOCK_NB) == 0) unlink(unfinished_path);
+
     signal(number, SIG_DFL);
     raise(number);
 }

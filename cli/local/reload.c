@@ -295,7 +295,11 @@ static int reload_make_directory(struct reload *r)
                         r->options.directory, strerror(errno));
 
     r->lock = open(directory, O_RDONLY | O_CLOEXEC);
-    if (flock(r->lock, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
+    const bool is_locked = r->lock >= 0 && flock(r->lock, LOCK_EX | LOCK_NB) == 0;
+    if (!is_locked && errno != EWOULDBLOCK)
+        return cli_fail(r->cli, EXIT_FAILED, "local", "name another one with --dir",
+                        "directory %s cannot be locked: %s", r->options.directory, strerror(errno));
+    if (!is_locked)
         return cli_fail(r->cli, EXIT_USAGE, "local", "stop that process first",
                         "%s is in use by another 'lockstep local'", r->options.directory);
 

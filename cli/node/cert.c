@@ -10,6 +10,7 @@
 
 #include "base/config.h"
 #include "base/dial.h"
+#include "base/path.h"
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/common/output.h"
@@ -229,7 +230,7 @@ static int cert_run(struct cli *cli)
     const char *path = cli->values[CONFIG] != NULL ? cli->values[CONFIG] : "lockstep.toml";
     struct config *config = NULL;
     struct config_error error;
-    if ((cli->values[CONFIG] != NULL || access(path, F_OK) == 0) && config_read(path, &config, &error) != 0)
+    if ((cli->values[CONFIG] != NULL || path_may_exist(path)) && config_read(path, &config, &error) != 0)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", error.text);
 
     char beside[4096] = "";

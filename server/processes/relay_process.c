@@ -15,6 +15,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/path.h"
+
 #define RELAY_POLL_NS    UINT64_C(100000000)
 #define RELAY_RESTART_NS (100 * RELAY_POLL_NS) /* a relay that exits on its own is misconfigured, so back off */
 
@@ -36,7 +38,7 @@ void relay_process_stop(struct relay_process *relay)
  * plaintext. */
 static bool relay_process_has_tls(const struct server_tls_options *tls)
 {
-    return tls->on && (tls->clients == TLS_REQUIRE || access(tls->relay_certificate, F_OK) == 0);
+    return tls->on && (tls->clients == TLS_REQUIRE || path_may_exist(tls->relay_certificate));
 }
 
 /* Return whether the relay's certificate and key are readable or not needed, and log a problem once. This is not
@@ -65,7 +67,7 @@ void relay_process_files(const struct server_tls_options *tls, struct lockstep_c
     ret->ca = has_tls ? tls->ca : "";
     ret->certificate = has_tls ? tls->relay_certificate : "";
     ret->key = has_tls ? tls->relay_key : "";
-    ret->crl = has_tls && access(tls->crl, F_OK) == 0 ? tls->crl : "";
+    ret->crl = has_tls && path_may_exist(tls->crl) ? tls->crl : "";
 }
 
 /* Spawn the relay from /proc/self/exe, which is this build even if the binary was replaced. Returns 0 or an errno. */

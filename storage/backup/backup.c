@@ -227,10 +227,39 @@ int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *r
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
+/* EEXIST: a file has the backup's final name. */
+static int backup_writer_check_name(const struct backup_target *target, char *why, size_t why_capacity)
+{
+    bool there = false;
+    int rc = target->disk->exists(target->disk->context, target->path, &there);
+    if (rc != 0)
+        return text_fail(rc, why, why_capacity, "%s: cannot be accessed: %s; check the directory and its permissions",
+                         target->path, lockstep_error_text(rc));
+    if (there)
+        return text_fail(LOCKSTEP_EEXIST, why, why_capacity, "%s: already exists; specify another file", target->path);
+    return 0;
+}
+
+/* Create and lock the unfinished file. A crash during an earlier backup may have left one, but a backup that is still
+ * running would give its final name to ours. So only the holder of the lock may remove or rename that file.
+ * ELOCKED: another process is writing it. */
+static int backup_writer_create(struct backup_writer *w)
+{
+    const struct disk *disk = w->target.disk;
+    struct disk_file *leftover = NULL;
+
+    /* NFS grants an exclusive lock only on a file that is open for writing. */
+    int rc = disk->open(disk->context, w->unfinished, DISK_LOCK, &leftover);
+    if (rc == 0) rc = disk->unlink(disk->context, w->unfinished);
+    disk->close(leftover);
+    if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc;
+
+    rc = disk->open(disk->context, w->unfinished, DISK_CREATE | DISK_EXCLUSIVE | DISK_LOCK, &w->file);
+    return rc == LOCKSTEP_EEXIST ? LOCKSTEP_ELOCKED : rc;
+}
+
 int backup_writer_open(struct backup_writer *w, const struct backup_target *target, char *why, size_t why_capacity)
 {
-    const struct disk *disk = target->disk;
-    bool there = false;
     *w = (struct backup_writer){.target = *target};
     if (target->stream != NULL) return 0;
 
@@ -239,27 +268,22 @@ int backup_writer_open(struct backup_writer *w, const struct backup_target *targ
                          "the file's path is longer than %zu bytes; choose a shorter one",
                          STORAGE_PATH_BYTES_MAX - sizeof ".new");
 
-    int rc = disk->exists(disk->context, target->path, &there);
-    if (rc != 0)
-        return text_fail(rc, why, why_capacity, "%s: cannot be accessed: %s; check the directory and its permissions",
-                         target->path, lockstep_error_text(rc));
-    if (there)
-        return text_fail(LOCKSTEP_EEXIST, why, why_capacity, "%s: already exists; specify another file", target->path);
+    int rc = backup_writer_check_name(target, why, why_capacity);
+    if (rc != 0) return rc;
 
-    /* A crash during an earlier backup may have left the file. A backup that is still running holds its lock. */
-    rc = disk->open(disk->context, w->unfinished, DISK_READ_ONLY | DISK_LOCK, &w->file);
+    rc = backup_writer_create(w);
     if (rc == LOCKSTEP_ELOCKED)
         return text_fail(rc, why, why_capacity, "%s: another process is writing this backup; specify another file",
                          target->path);
-    if (rc == 0) disk->close(w->file);
+    if (rc != 0)
+        return text_fail(rc, why, why_capacity,
+                         "%s: cannot be created: %s; check the directory and its permissions, and that its file system "
+                         "supports locks",
+                         w->unfinished, lockstep_error_text(rc));
 
-    rc = disk->unlink(disk->context, w->unfinished);
-    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND)
-        rc = disk->open(disk->context, w->unfinished, DISK_CREATE | DISK_EXCLUSIVE | DISK_LOCK, &w->file);
-    if (rc == 0) return 0;
-
-    return text_fail(rc, why, why_capacity, "%s: cannot be created: %s; check the directory and its permissions",
-                     w->unfinished, lockstep_error_text(rc));
+    /* Another backup may have finished before this one got the lock. */
+    rc = backup_writer_check_name(target, why, why_capacity);
+    return rc == 0 ? 0 : backup_writer_close(w, rc, why, why_capacity);
 }
 
 /* Translate the stream's error state. Call this directly after the write, while errno still holds the cause. */
@@ -312,6 +336,7 @@ static int backup_writer_publish(struct backup_writer *w)
     int rc = disk->flush(w->file, true);
     if (rc == 0) rc = disk->rename(disk->context, w->unfinished, path);
     if (rc != 0) return rc;
+    w->unfinished[0] = 0; /* another backup may use that name from now on */
 
     /* A name that is not durable must not stay, because a file with its final name counts as complete (BK2). */
     rc = disk->flush_directory(disk->context, directory);
@@ -328,7 +353,7 @@ int backup_writer_close(struct backup_writer *w, int error, char *why, size_t wh
                           lockstep_error_text(w->error), w->file != NULL ? "disk" : "program that reads the backup");
 
     if (w->file == NULL) return error;
-    if (error != 0) (void)disk->unlink(disk->context, w->unfinished);
+    if (error != 0 && w->unfinished[0] != 0) (void)disk->unlink(disk->context, w->unfinished);
     disk->close(w->file);
     return error;
 }

@@ -6,12 +6,17 @@
  *   BAD_DISK_FAIL       path: fdatasync fails with EIO while this file exists
  *   BAD_DISK_FAIL_WRITE path: writes at an offset fail likewise, except those of LMDB's meta pages
  *   BAD_DISK_FAIL_META  path: only the writes of meta pages fail likewise; LMDB makes them on a descriptor with O_DSYNC
- *   BAD_DISK_FULL_META  path: the same with ENOSPC */
+ *   BAD_DISK_FULL_META  path: the same with ENOSPC
+ *   BAD_DISK_FAIL_ACCESS a part of a path: access() fails with EIO for all paths that contain it
+ *   BAD_DISK_FAIL_LOCK  path: flock() fails with ENOLCK while this file exists
+ *   BAD_DISK_LOSE_NAME  path: flock() first removes this file, as another process could have done just before */
 #undef _FILE_OFFSET_BITS /* both names of each call are wanted, with and without 64 */
 #include <errno.h>
 #include <fcntl.h>
 #include <stdbool.h>
 #include <stdlib.h>
+#include <string.h>
+#include <sys/file.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
 #include <time.h>
@@ -27,6 +32,23 @@ static bool is_on(const char *name)
 {
     const char *path = getenv(name);
     return path != NULL && access(path, F_OK) == 0;
+}
+
+int access(const char *path, int mode)
+{
+    const char *part = getenv("BAD_DISK_FAIL_ACCESS");
+    if (part == NULL || strstr(path, part) == NULL) return (int)syscall(SYS_faccessat, AT_FDCWD, path, mode);
+    errno = EIO;
+    return -1;
+}
+
+int flock(int descriptor, int operation)
+{
+    const char *lost = getenv("BAD_DISK_LOSE_NAME");
+    if (lost != NULL) unlink(lost);
+    if (!is_on("BAD_DISK_FAIL_LOCK")) return (int)syscall(SYS_flock, descriptor, operation);
+    errno = ENOLCK;
+    return -1;
 }
 
 static bool write_fails(int descriptor)

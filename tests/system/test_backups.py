@@ -5,8 +5,10 @@ measured and printed, not asserted."""
 
 import contextlib
 import datetime
+import fcntl
 import json
 import os
+import pathlib
 import pty
 import re
 import shutil
@@ -107,6 +109,35 @@ class Single(BackupCase):
 
         node, _ = self.restored(cluster, "-", stdin=piped)
         self.assertEqual([node.read(b"get key%d" % number).reply for number in range(7)], values)
+
+    def test_an_interrupted_backup_removes_only_its_own_unfinished_file(self):
+        cluster = self.cluster().start()
+        node = cluster.followers(cluster.ready())[0]
+        file, unfinished = cluster.directory / "one", cluster.directory / "one.new"
+        for other in cluster.nodes:
+            if other is not node:
+                other.kill()
+
+        def interrupt_backup():
+            words = ("backup", "create", "--alone", "--from", node.client_endpoint, "--to", file, "--timeout", "10m")
+            backup = process.start([settings.PROGRAM, *words], cluster.directory / "create.txt")
+            self.addCleanup(process.end, backup)
+
+            def catches_signal():
+                caught = re.search(r"SigCgt:\s*(\w+)", pathlib.Path(f"/proc/{backup.pid}/status").read_text())
+                return int(caught[1], 16) >> (signal.SIGTERM - 1) & 1
+
+            self.wait(catches_signal, "the backup waits for a leader")
+            backup.terminate()
+            self.assertEqual(backup.wait(settings.timeout(60)), -signal.SIGTERM)
+
+        with unfinished.open("w") as of_another_backup:
+            fcntl.flock(of_another_backup, fcntl.LOCK_EX)
+            interrupt_backup()
+            self.assertTrue(unfinished.exists())
+
+        interrupt_backup()
+        self.assertFalse(unfinished.exists())
 
     def test_before_stops_a_replay_and_a_restore_at_the_same_command(self):
         cluster = self.cluster(nodes=1).start()
@@ -457,6 +488,34 @@ class Continuous(BackupCase):
             "its parent directory", self.lockstep("backup", "follow", next(self.folder.glob("*/base-*")).parent, code=5)
         )
         self.assertIn("with its zone", self.lockstep("backup", "verify", self.folder, "--until", text[:19], code=2))
+
+    def test_a_gap_is_reported_only_after_waiting_for_the_members_that_are_down(self):
+        cluster = self.cluster(sections={"storage": {"snapshot_after": "64KiB"}})
+        keeper = cluster["n3"]
+        keeper.environment["LOCKSTEP_STORAGE_SNAPSHOT_AFTER"] = "1GiB"
+        cluster.start().ready()
+        self.folder, self.said = cluster.directory / "backup", cluster.directory / "follow.txt"
+        follower = self.follow(cluster.endpoints(), base_every="1h")
+        self.wait(lambda: self.reached() >= 0, "the first base")
+
+        def leave_log_only_at_keeper():
+            process.end(follower)
+            for _ in range(12):
+                position = cluster.settled().write(b"get " + b"x" * 100_000).position
+            self.wait(lambda: keeper.status_now().applied_position >= position, "the keeper has the log")
+            keeper.kill()
+            return position
+
+        position = leave_log_only_at_keeper()
+        follower = self.follow(cluster.endpoints(), "--timeout", "10m", base_every="1h")
+        self.wait(lambda: "for the others" in self.said.read_text(), self.said.read_text)
+        keeper.start()
+        self.wait(lambda: self.reached() >= position, self.said.read_text)
+        self.assertNotIn("gap:", self.said.read_text())
+
+        leave_log_only_at_keeper()
+        self.follow(cluster.endpoints(), "--timeout", "1s", base_every="1h")
+        self.wait(lambda: "gap:" in self.said.read_text(), self.said.read_text)
 
     def test_only_the_flag_shortens_the_retention_period(self):
         cluster, other = (self.cluster(nodes=1, directory=f"{self.directory}/{name}").start() for name in "ab")

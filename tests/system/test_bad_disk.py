@@ -5,7 +5,7 @@ import contextlib
 
 import grpc
 
-from harness import settings
+from harness import process, settings
 from harness.case import Case, main
 from harness.cluster import until
 
@@ -142,6 +142,48 @@ class BadDisks(Case):
                 node.start()
             load.wait_acknowledged(100)
         self.judge(cluster, load)
+
+    def lockstep_on_bad_disk(self, *words, **faults):
+        """Run a command that must fail. Returns its error."""
+        environment = {"LD_PRELOAD": str(settings.BAD_DISK)}
+        environment.update({f"BAD_DISK_{name}": str(value) for name, value in faults.items()})
+        code, out, errors = process.run([settings.PROGRAM, *words], environment=environment, directory=self.directory)
+        self.assertNotEqual(code, 0, out + errors)
+        return errors
+
+    def test_a_file_that_cannot_be_examined_does_not_count_as_absent(self):
+        cluster = self.make(nodes=1)
+        node = cluster.ready()
+        node.write(b"put key value")
+        node.kill()
+        node.environment["BAD_DISK_FAIL_ACCESS"] = "data.mdb"
+        node.start()
+        self.assertEqual(cluster.ready().read(b"get key").reply, b"value")
+
+        node.close()
+        (node.data / "hashes").unlink(missing_ok=True)
+        (node.data / "hashes").mkdir()
+        self.assertIn("may have diverged", self.lockstep_on_bad_disk("backup", "create", node.data, "--to", "one"))
+        serve = ("serve", "--config", cluster.config, "--node", node.name)
+        self.assertIn("may have diverged", self.lockstep_on_bad_disk(*serve))
+
+        make_ca = ("cert", "ca", "--cluster", "test")
+        self.assertEqual(process.run([settings.PROGRAM, *make_ca], directory=self.directory)[0], 0)
+        self.assertIn("has a CA already", self.lockstep_on_bad_disk(*make_ca, FAIL_ACCESS="tls/ca."))
+
+    def test_a_lock_that_fails_or_comes_too_late_does_not_count_as_taken(self):
+        cluster = self.make(nodes=1)
+        node = cluster.ready()
+        unfinished = cluster.directory / "one.new"
+        create = ("backup", "create", "--from", node.client_endpoint, "--to", cluster.directory / "one")
+        self.assertIn("another process", self.lockstep_on_bad_disk(*create, LOSE_NAME=unfinished))
+
+        unfinished.write_text("of another backup")
+        self.assertIn("supports locks", self.lockstep_on_bad_disk(*create, FAIL_LOCK=unfinished))
+        self.assertEqual(unfinished.read_text(), "of another backup")
+
+        watch = ("local", "--watch", settings.SOURCE / "tests/system/trades.c")
+        self.assertIn("cannot be locked", self.lockstep_on_bad_disk(*watch, FAIL_LOCK=unfinished))
 
 
 if __name__ == "__main__":

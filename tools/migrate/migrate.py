@@ -72,7 +72,7 @@ def storage_format(path: pathlib.Path) -> int:
 def copy_stopped(directory: pathlib.Path, to: pathlib.Path) -> None:
     with contextlib.ExitStack() as stack:
         try:
-            if (directory / "lock").exists():
+            with contextlib.suppress(FileNotFoundError):
                 fcntl.flock(stack.enter_context((directory / "lock").open("rb")), fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
             raise MigrationError(f"{directory} is in use; stop all nodes first") from None

@@ -120,8 +120,11 @@ static int sql_source_lock(struct sql_source *source)
 
     /* SQLite reads such a file whatever the header says, so it would verify other pages than those that are sent. */
     struct stat wal;
-    if (stat(sqlite3_filename_wal(sqlite3_db_filename(source->db, "main")), &wal) == 0 && wal.st_size > 0)
-        return sql_source_advise_vacuum(source, "the file has a write-ahead log beside it");
+    const char *wal_path = sqlite3_filename_wal(sqlite3_db_filename(source->db, "main"));
+    const bool has_wal = stat(wal_path, &wal) == 0;
+    if (!has_wal && errno != ENOENT && errno != ENAMETOOLONG)
+        return cli_fail(source->cli, EXIT_FAILED, wal_path, "", "%s", strerror(errno));
+    if (has_wal && wal.st_size > 0) return sql_source_advise_vacuum(source, "the file has a write-ahead log beside it");
 
     /* Offer only the virtual tables that the runtime has. */
     sqlite3_drop_modules(source->db, modules);

@@ -735,6 +735,59 @@ TEST(a_backup_that_cannot_get_its_name_leaves_nothing) /* so that the next backu
     sim_disk_close(disk);
 }
 
+/* NFS grants an exclusive lock only on a file that is open for writing. */
+static int open_on_nfs(void *context, const char *name, int flags, struct disk_file **ret)
+{
+    if ((flags & DISK_LOCK) != 0 && (flags & DISK_READ_ONLY) != 0) return LOCKSTEP_EIO;
+    return disk_posix()->open(context, name, flags, ret);
+}
+
+static int open_without_lock_server(void *context, const char *name, int flags, struct disk_file **ret)
+{
+    return (flags & DISK_LOCK) != 0 ? LOCKSTEP_EIO : disk_posix()->open(context, name, flags, ret);
+}
+
+TEST_LOOP(an_overlapping_backup_leaves_the_first_one_its_file, 0, 2) /* BK2 */
+{
+    struct disk disk = *disk_posix();
+    disk.open = _i == 0 ? open_on_nfs : open_without_lock_server;
+    const char *file = path_of("file");
+    struct backup_writer first, second;
+    ck_assert_int_eq(backup_writer_open(&first, &(struct backup_target){disk_posix(), file, NULL}, why, sizeof why), 0);
+    ck_assert_int_eq(backup_write_bytes(&first, "whole", 5, NULL, 0), 0);
+
+    ck_assert_int_eq(backup_writer_open(&second, &(struct backup_target){&disk, file, NULL}, why, sizeof why),
+                     _i == 0 ? LOCKSTEP_ELOCKED : LOCKSTEP_EIO);
+
+    struct stat status;
+    ck_assert_int_eq(backup_writer_close(&first, 0, why, sizeof why), 0);
+    ck_assert_int_eq(stat(file, &status), 0);
+    ck_assert_int_eq(status.st_size, 5);
+}
+
+static struct backup_writer earlier_writer;
+
+static int open_after_earlier_writer(void *context, const char *name, int flags, struct disk_file **ret)
+{
+    if (earlier_writer.file != NULL) ck_assert_int_eq(backup_writer_close(&earlier_writer, 0, why, sizeof why), 0);
+    earlier_writer.file = NULL;
+    return disk_posix()->open(context, name, flags, ret);
+}
+
+TEST(a_backup_does_not_replace_one_that_has_finished_just_before_it_got_the_lock)
+{
+    struct disk disk = *disk_posix();
+    disk.open = open_after_earlier_writer;
+    const char *file = path_of("file");
+    struct backup_writer later;
+    ck_assert_int_eq(
+        backup_writer_open(&earlier_writer, &(struct backup_target){disk_posix(), file, NULL}, why, sizeof why), 0);
+
+    ck_assert_int_eq(backup_writer_open(&later, &(struct backup_target){&disk, file, NULL}, why, sizeof why),
+                     LOCKSTEP_EEXIST);
+    ck_assert_int_ne(access(path_of("file.new"), F_OK), 0);
+}
+
 static int no_pread(struct disk_file *file, void *to, size_t bytes, uint64_t offset, size_t *ret_bytes)
 {
     (void)file;
