@@ -108,6 +108,9 @@ static int catch_up_replay(struct catch_up *state)
 
     if (rc == LOCKSTEP_ECORRUPT) return cli_fail(follow->cli, EXIT_DIVERGED, "watch", "", "%s", events->why);
     if (rc != 0) return cli_fail(follow->cli, EXIT_REFUSED, "watch", "", "%s", events->why);
+
+    follow->next = events->next;
+    if (follow->polled != NULL) follow->polled(follow);
     if (events->end == end_before) return catch_up_wait(state);
 
     state->grown_ns = cli_now_ns();

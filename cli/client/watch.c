@@ -9,15 +9,16 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "base/units.h"
 #include "cli/common/entity_text.h"
 #include "clients/c/call.h"
 #include "cli/client/catch_up.h"
 #include "cli/client/follow.h"
 #include "lockstep/machine.h"
 
-enum { WATCHING_RETRY_MS = 200 };
+enum { WATCHING_RETRY_MS = 200, WATCHING_BOOKMARK_MS = 1000 };
 
-enum { EXACT = FOLLOW_FLAGS, UNTIL, BACKUP };
+enum { EXACT = FOLLOW_FLAGS, UNTIL, BACKUP, BOOKMARKS };
 static const struct cli_flag flags[] = {
     [FOLLOW_FROM] = {"from", "POSITION",
                      "start at this command (17), or at one of its events (17.2); default: only new events"},
@@ -28,6 +29,7 @@ static const struct cli_flag flags[] = {
     [UNTIL] = {"until", "PHASE,...",
                "treat PREFIX as an entity address, and exit when the entity reaches one of these phases"},
     [BACKUP] = {"backup", "DIR", "replay this continuous backup for the events that the members no longer have"},
+    [BOOKMARKS] = {"bookmarks", NULL, "with -o json, also print where to resume while no event matches"},
     {NULL, NULL, NULL},
 };
 
@@ -40,6 +42,8 @@ struct watching {
     uint64_t epoch;                    /* --until: the highest epoch seen; grows when the entity moves */
     int exit_code;                     /* of the last watching_read_entity() */
     bool was_seen, reached, has_ended; /* --until: the entity has existed, is in a wanted phase, or has ended */
+    uint64_t printed_position;         /* --bookmarks: of the last line */
+    uint64_t bookmark_due_ns;
 };
 
 static bool watching_list_has(struct slice list, char separator, struct slice wanted)
@@ -154,6 +158,22 @@ static void watching_event_came(void *context, const struct lockstep_event *even
     if (is_entity && w->until != NULL && entity.epoch < w->epoch) return;
     if (is_entity) w->epoch = entity.epoch;
     watching_show(w, event, is_entity ? &entity : NULL);
+    w->printed_position = event->at.position;
+}
+
+/* Implement --bookmarks. A watch that is ending drops the events that still arrive, so it must print no bookmark that
+ * has passed them. */
+static void watching_show_bookmark(struct follow *follow)
+{
+    struct watching *w = (struct watching *)(void *)follow;
+    const struct lockstep_bookmark *next = &follow->next;
+    if (!follow_should_continue(follow) || !follow->is_running || next->cluster_id == 0) return;
+    if (next->position <= w->printed_position || cli_now_ns() < w->bookmark_due_ns) return;
+
+    output_print_item(OUTPUT(Bookmark, .position = next->position, .number = next->number,
+                             .cluster_id = next->cluster_id, .bookmark = true));
+    w->printed_position = next->position;
+    w->bookmark_due_ns = cli_now_ns() + WATCHING_BOOKMARK_MS * NS_PER_MS;
 }
 
 static struct lockstep_watch_options watching_options(const struct watching *w)
@@ -292,10 +312,10 @@ static int watching_until(struct watching *w)
     return cli_fail(cli, EXIT_NOT_READY, "watch", "", "%s has not become %s yet", w->shown, w->until);
 }
 
-/* --- backup --- */
+/* --- backup and bookmarks --- */
 
-/* Implement --backup. cluster_id  of the member that has answered; 0 = not known */
-static int watching_with_backup(struct watching *w, uint64_t cluster_id)
+/* Reject a flag that needs a single log, if the application has shards. Returns an exit code. */
+static int watching_reject_shards(struct watching *w, const char *flag)
 {
     const struct cli *cli = w->follow.cli;
     struct lockstep_result result;
@@ -304,7 +324,15 @@ static int watching_with_backup(struct watching *w, uint64_t cluster_id)
         return cli_fail_result(cli, "watch", &result);
 
     (void)lockstep_client_shard(w->client, 0, &first_shard);
-    if (first_shard != 0) return cli_fail(cli, EXIT_USAGE, "--backup", "", "sharded applications are not supported");
+    return first_shard == 0 ? EXIT_OK : cli_fail(cli, EXIT_USAGE, flag, "", "sharded applications are not supported");
+}
+
+/* Implement --backup. cluster_id  of the member that has answered; 0 = not known */
+static int watching_with_backup(struct watching *w, uint64_t cluster_id)
+{
+    const struct cli *cli = w->follow.cli;
+    const int rc = watching_reject_shards(w, "--backup");
+    if (rc != EXIT_OK) return rc;
 
     /* --from 1 needs no cluster id, but the backup must still be this cluster's. */
     if (w->follow.start.position == 1 && w->follow.start.cluster_id == 0) w->follow.start.cluster_id = cluster_id;
@@ -328,9 +356,17 @@ static int watching_run(struct cli *cli)
     if (w.until != NULL && cli->values[BACKUP] != NULL)
         return cli_fail(cli, EXIT_USAGE, "--until", "omit one of them", "it cannot be combined with --backup");
 
+    const bool has_bookmarks = cli->values[BOOKMARKS] != NULL;
+    if (w.until != NULL && has_bookmarks)
+        return cli_fail(cli, EXIT_USAGE, "--until", "omit one of them", "it cannot be combined with --bookmarks");
+    if (has_bookmarks && !cli->json)
+        return cli_fail(cli, EXIT_USAGE, "--bookmarks", "add -o json", "only JSON can tell a bookmark from an event");
+
     int rc = follow_begin(cli, "events", &w.follow);
     if (rc == EXIT_OK) rc = cli_connect(cli, &w.client);
     if (rc != EXIT_OK) return rc;
+
+    if (has_bookmarks) w.follow.polled = watching_show_bookmark;
 
     struct lockstep_result probed = {0};
     w.has_entities = entity_text_probe(w.client, &probed);
@@ -339,8 +375,9 @@ static int watching_run(struct cli *cli)
     } else if (cli->values[BACKUP] != NULL) {
         rc = watching_with_backup(&w, probed.cluster_id);
     } else {
-        follow_watch(&w.follow, w.client, watching_options(&w));
-        rc = follow_watch_exit(&w.follow);
+        if (has_bookmarks) rc = watching_reject_shards(&w, "--bookmarks");
+        if (rc == EXIT_OK) follow_watch(&w.follow, w.client, watching_options(&w));
+        if (rc == EXIT_OK) rc = follow_watch_exit(&w.follow);
     }
     lockstep_client_close(w.client);
     return rc;
@@ -359,6 +396,8 @@ const struct command command_watch = {
                "  lockstep watch order/42 --until paid,cancelled --timeout 15m\n"
                "Each line starts with the command's position and the event number. To resume after event 17.2:\n"
                "  lockstep watch user/ --from 17.3 --cluster-id 8ad31085d77dff74\n"
+               "If your events are rare, add --bookmarks and -o json, so that your stored position does not expire. A "
+               "line with the field 'bookmark' is not an event, but has the position and number at which to resume.\n"
                "Members keep only recent events. With --backup, a watch that has fallen behind recomputes the missing "
                "events from the directory of 'lockstep backup follow', and then continues live. The state machine runs "
                "locally for that, as in 'lockstep machine replay'.\n"

@@ -6,6 +6,7 @@ LOCKSTEP_MISSED_COMMANDS sets how many commands the stopped watcher misses. The 
 
 import json
 import os
+import re
 import signal
 import subprocess
 
@@ -168,6 +169,39 @@ class CatchUp(ReplayCase):
         self.assertEqual(replayed[:6], live[2:])
         self.assertIn("catching up from", replayed[6])
         self.wait(lambda: self.node.has_problem("events_too_large"), "the status names the large command")
+
+    def test_a_watcher_without_events_gets_bookmarks_that_outlast_its_last_event(self):
+        self.begin()
+        self.trade(1)
+        self.start_watcher("--from", 1, "--bookmarks", "-o", "json")
+        self.propose("0", "0")
+        self.take_base()
+        position = self.node.status_now().applied_position
+
+        def lines():
+            return [json.loads(line) for line in self.output.read_text().splitlines(True) if line.endswith("\n")]
+
+        self.wait(lambda: any(line["position"] > position for line in lines()), self.output.read_text)
+        process.end(self.watcher)
+        last = lines()[-1]
+        self.assertEqual([line["name"] for line in lines() if "bookmark" not in line], ["trade"])
+        self.assertEqual(last.keys(), {"position", "number", "cluster_id", "bookmark"})
+
+        # The backup expires up to the new base, and the node forgets its events.
+        self.trade(SWEEP)
+        self.publish()
+        min(self.copy.glob("*/base-*")).unlink()
+        flags = ("--exact", "--cluster-id", last["cluster_id"], "--backup", self.copy, "-o", "json", "--count", 1)
+        self.assertIn("is before the backup", self.watch("--from", "1.1", *flags, code=5))
+
+        # No bookmark may pass the events that --count leaves out, and none appears without the flag.
+        start = ("--from", f"{last['position']}.{last['number']}")
+        for more in (("--bookmarks",), ()):
+            printed = re.findall(r"(?m)^\{.*", self.watch(*start, *flags, *more))
+            event = json.loads(printed[-1])
+            self.assertEqual((event["name"], int(event["data"])), ("trade", 2))
+        self.assertEqual(len(printed), 1)
+        self.assertIn("add -o json", self.watch("--bookmarks", code=2))
 
     def test_events_that_the_backup_cannot_reproduce_are_an_error(self):
         self.begin()
