@@ -440,8 +440,8 @@ static inline void lockstep_report_backfill(struct lockstep_state *state, const 
 
 /* Return an id for a row or a timer. It is greater than every id that this call or an earlier successful one has got,
  * also across upgrades and rollbacks. It has 16 decimal digits, so ids are ordered as text too, and it is below 2^53.
- * Ids follow the log time in microseconds, so they have gaps, and can be guessed. Not allowed in a query; returns 0
- * there. */
+ * Ids grow with the log time in microseconds, so they have gaps, and can be guessed. They stay ahead of it after a
+ * rewind. Not allowed in a query; returns 0 there. */
 static inline uint64_t lockstep_new_id(struct lockstep_state *state)
 {
     return state->calls->new_id(state);

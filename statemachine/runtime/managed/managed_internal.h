@@ -27,7 +27,7 @@ enum {
     MANAGED_ROW_REWINDS,      /* the only row has a struct rewinds, and the last key that its pass has visited */
     MANAGED_ROW_INDEX,        /* the phase of an index (tables/catalog.c) */
     MANAGED_ROW_ENTRY,        /* not a row: an entry of an index (tables/entries.c) */
-    MANAGED_ROW_LAST_ID,      /* the only row has the last result of lockstep_new_id() (ids.c) */
+    MANAGED_ROW_LAST_ID,      /* the last result of lockstep_new_id(), and its lead over log time (ids.c) */
     MANAGED_ROW_SEARCH,       /* the only row has the struct search of a running search for work that crashes (BG1) */
     MANAGED_ROW_INDEX_REPAIR, /* what is wrong with an index (tables/catalog.c) */
 };
@@ -243,6 +243,8 @@ static inline int managed_run_author(struct managed *managed, int (*function)(vo
 
 /* Implements lockstep_new_id(). */
 uint64_t managed_new_id(struct lockstep_state *state);
+/* Log time has been rewound to time_ns. */
+void managed_ids_rewind(struct managed *managed, uint64_t time_ns);
 
 /* --- rows.c --- */
 

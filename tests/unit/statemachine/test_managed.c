@@ -224,6 +224,15 @@ TEST(ids_rise_within_a_command_across_a_restart_and_when_the_time_goes_back)
     machine.time_ns = LOCKSTEP_SECONDS(1700000000);
     says("id", 0, "1800000000000001 ");
 
+    /* Ids still grow with the time. Otherwise a cluster that is restored to this point would repeat the next ones. */
+    machine.time_ns = LOCKSTEP_SECONDS(1700000005);
+    says("id", 0, "1800000005000000 ");
+    machine.time_ns = LOCKSTEP_SECONDS(1600000000);
+    says("id, reject 5 no", 5, "no");
+    ck_assert_int_eq(restart(&scripted, NULL), 0);
+    machine.time_ns = LOCKSTEP_SECONDS(1600000002);
+    says("id", 0, "1800000007000000 ");
+
     machine.time_ns = UINT64_MAX / 2;
     says("id, id", 0, "8000000000000000 8000000000000001 ");
 }
