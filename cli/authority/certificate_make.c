@@ -333,12 +333,16 @@ static int folder_crls_read(const char *folder, struct crl_list *crls, char *why
     return access(path.text, F_OK) != 0 && errno == ENOENT ? 0 : crl_list_read(path.text, crls, why);
 }
 
-/* Force a new key if the previous certificate is revoked, because the old key may be compromised. */
+/* Force a new key if the previous certificate is revoked, because the old key may be compromised. A certificate that
+ * cannot be read may be revoked too. */
 static int renewal_avoid_revoked_key(const char *path, struct certificate_request *request, char *why)
 {
     struct x509_list previous = {0};
     struct crl_list crls = {0};
-    int rc = x509_list_read(path, &previous, why) == 0 ? folder_crls_read(request->folder, &crls, why) : 0;
+    const bool is_read = x509_list_read(path, &previous, why) == 0;
+    if (!is_read && path_may_exist(path)) request->new_key = true;
+
+    int rc = is_read ? folder_crls_read(request->folder, &crls, why) : 0;
     for (unsigned i = 0; i < crls.count; i++) request->new_key |= crl_names_certificate(crls.at[i], previous.at[0]);
 
     crl_list_close(&crls);

@@ -2,6 +2,7 @@
 """Disks that hang or fail under a real node: bad_disk.so is preloaded and controlled through files."""
 
 import contextlib
+import pathlib
 
 import grpc
 
@@ -170,6 +171,14 @@ class BadDisks(Case):
         make_ca = ("cert", "ca", "--cluster", "test")
         self.assertEqual(process.run([settings.PROGRAM, *make_ca], directory=self.directory)[0], 0)
         self.assertIn("has a CA already", self.lockstep_on_bad_disk(*make_ca, FAIL_ACCESS="tls/ca."))
+
+        # A certificate that cannot be read may have been revoked, so its key is not used again.
+        keys, tls = set(), pathlib.Path(self.directory, "tls")
+        for _ in range(2):
+            self.assertEqual(process.run([settings.PROGRAM, "cert", "client", "me"], directory=self.directory)[0], 0)
+            keys.add((tls / "me.key").read_text())
+            (tls / "me.pem").write_text("unreadable")
+        self.assertEqual(len(keys), 2)
 
     def test_a_lock_that_fails_or_comes_too_late_does_not_count_as_taken(self):
         cluster = self.make(nodes=1)
