@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "cli/data/offline.h"
+#include "server/node/common/hashes_file.h"
 
 enum { CONFIG, NODE, CONFIRM };
 
@@ -76,8 +77,14 @@ static int recover_inspect(const struct cli *cli, const struct restore_options *
     const struct inspect_view *view = inspect_view(inspection);
     const int verified = view->has_table ? inspect_verify_tables(inspection) : 0;
 
+    /* The plan warns of a diverged replica, which only that file records. */
+    char why[1024];
+    const int unreadable = node_hashes_file_check(disk_posix(), word, why, sizeof why);
+
     struct entry_header last = {0};
-    if (verified != 0)
+    if (unreadable != 0)
+        code = offline_fail(cli, unreadable, why);
+    else if (verified != 0)
         code = offline_fail(cli, verified, "out of memory; free some memory");
     else if (!inspect_is_salvageable(inspection))
         code = cli_fail(cli, EXIT_DIVERGED, "recover",

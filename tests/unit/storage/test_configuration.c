@@ -129,6 +129,7 @@ TEST(sixteen_members_and_the_newest_removed_names_fit)
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
     c.format_level = FORMAT_LEVEL;
     c.quota = (struct quota_record){3, 2, 1};
+    c.incarnation_ns = 1;
     c.member_count = RAFT_MEMBERS_MAX;
     for (uint32_t i = 0; i < RAFT_MEMBERS_MAX; i++) member_set(&c, i, i + 1, CONFIGURATION_VOTER);
     for (unsigned k = 0; k <= CONFIGURATION_REMOVED_MAX + 1; k++) { /* I4: the last round admits x5 again */
