@@ -343,6 +343,51 @@ static enum check_result config_check_certificates(struct checker *c)
                           certificate_date(ends_s).text, ca_ends_first ? "ca" : "node");
 }
 
+/* --- permissions --- */
+
+/* Whether two clients look like instances of one gateway. */
+static bool checker_are_equal_proxies(const struct access_row *one, const struct access_row *other)
+{
+    if (!one->is_proxy || !other->is_proxy || one->limited_count != other->limited_count) return false;
+
+    for (unsigned i = 0; i < one->limited_count; i++)
+        if (strcmp(one->limited[i], other->limited[i]) != 0) return false;
+    return true;
+}
+
+static enum check_result checker_compare_proxies(struct checker *c, const struct access *access)
+{
+    const struct access_row *end = access->rows + access->count;
+    for (const struct access_row *one = access->rows; one < end; one++)
+        for (const struct access_row *other = one + 1; other < end; other++)
+            if (checker_are_equal_proxies(one, other))
+                return checker_report(c, CHECK_WARNING,
+                                      "the proxies %s and %s have equal permissions, and a caller's retry with its own "
+                                      "idempotency key is applied once through each; give all instances of a gateway "
+                                      "one name (docs/security.md)",
+                                      one->name, other->name);
+
+    return checker_report(c, CHECK_OK, "%zu client%s", access->count, access->count == 1 ? "" : "s");
+}
+
+/* The check of the certificates has already reported any error in [access]. */
+static enum check_result config_check_access(struct checker *c)
+{
+    if (!c->options.tls.on) return checker_report(c, CHECK_OK, "applies only with certificates");
+
+    struct access access = {0};
+    struct config *config = NULL;
+    struct config_error error;
+    const bool is_read =
+        config_read(c->options.config_path, &config, &error) == 0 && access_read(&access, config, &error) == 0;
+    const enum check_result result =
+        is_read ? checker_compare_proxies(c, &access) : checker_report(c, CHECK_SKIPPED, "needs a valid [access]");
+
+    access_close(&access);
+    config_close(config);
+    return result;
+}
+
 /* --- config check --- */
 
 /* Check the plugin before the certificates: it runs in a fork of this process, which must not hold a private key
@@ -356,6 +401,7 @@ static const struct {
     {"addresses", config_check_addresses},
     {"directory", config_check_directory},
     {"certificates", config_check_certificates},
+    {"access", config_check_access},
     {"disk", config_check_disk},
     {"memory", config_check_memory},
 };
@@ -458,8 +504,9 @@ const struct command command_config_check = {
     .name = "config check",
     .group = HELP_GROUP_SETUP,
     .text = "check that a node could start, without changing anything",
-    .details = "Validates the configuration file, plugin, addresses, memory limit, certificates, and the data "
-               "directory with its format level. It also measures the latency of 100 flushes on the journal's disk.\n"
+    .details = "Validates the configuration file, plugin, addresses, memory limit, certificates, permissions, and "
+               "the data directory with its format level. It also measures the latency of 100 flushes on the "
+               "journal's disk.\n"
                "Run the command on the node's host, as the node's user. You can safely do so while the node is "
                "running.\n"
                "  lockstep config check --config /etc/lockstep/lockstep.toml --node n1\n"

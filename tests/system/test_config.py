@@ -10,7 +10,7 @@ import socket
 from harness import privileges, process, settings
 from harness.case import Case, main
 
-CHECKS = ["file", "machine", "addresses", "directory", "certificates", "disk", "memory"]
+CHECKS = ["file", "machine", "addresses", "directory", "certificates", "access", "disk", "memory"]
 
 
 class Config(Case):
@@ -58,6 +58,21 @@ class Config(Case):
         self.finds("certificates", "ok", "valid until")
         cluster.authority.node("n1", "--valid", "11m")  # less than a sixth, since the certificate began an hour ago
         self.finds("certificates", "warning", "valid only until")
+
+    def test_two_proxies_with_equal_permissions_get_a_warning(self):
+        cluster = self.cluster(nodes=1, tls=True)
+        read, write = "read:/bank.v1.Bank/*", "write:/bank.v1.Bank/*"
+        cluster.grant("gw1", ["proxy", read, write])
+        cluster.grant("billing", [read, write])
+        cluster.grant("reports", ["proxy", read])
+        cluster.grant("shop", ["proxy", read, "write:/shop.v1.Shop/*"])
+        self.finds("access", "ok", "5 clients")
+
+        cluster.grant("gw2", [write, "proxy", read])
+        self.finds("access", "warning", "the proxies gw1 and gw2 have equal permissions")
+
+        cluster.grant("gw2", ["proxy", "write"])
+        self.assertEqual(self.config("check")[1]["access"]["result"], "skipped")
 
     def test_a_disk_that_is_too_small_or_in_memory_is_named(self):
         self.cluster(nodes=1)["n1"].data.mkdir()
