@@ -28,7 +28,7 @@ struct reply {
     /* The rejection holds only for this copy of the command. No key remembers it, so a later copy may be applied. */
     bool is_provisional;
     /* How long the state machine has spent on this copy of the command. Only an average of many is accurate. A
-     * forwarded command has no cost below format level 700. */
+     * leader of the previous release forwards none below format level 700. */
     bool has_cost;
     uint16_t cost_ms;
 };

@@ -3,6 +3,7 @@
  *
  * The keys are dated or ordinary, some clocks are wrong, and any node may get a copy of any recent command, however
  * late. A copy is a retry within a call, or a new call that resumes an earlier one with its key, also under another name.
+ * Half of the commands come from a caller behind two gateways.
  * The commands call a method that does not exist, so they suit every state machine: the runner gives each a
  * position and an answer, and deduplicates it like any other. Now and then an operator changes the retention.
  * L17: no command is applied twice while its key is guaranteed, no call denies an application, and only one
@@ -19,7 +20,13 @@
 
 #define STUB_PATH "/stubs.Absent/Call"
 
-static const char *const stub_names[SIM_STUB_NAMES] = {"ann", "bob", NULL};
+/* The clients that may send the command with this number. No client's keys are shared later than the first one's. */
+static const char *const *stub_names_of(uint64_t number)
+{
+    static const char *const names[][SIM_STUB_NAMES] = {
+        {"ann", "bob", NULL}, {"gw1/ada", "gw2/ada", "ann"}, {"bob", "ann", NULL}, {"gw2/ada", "gw1/ada", NULL}};
+    return names[number % (sizeof names / sizeof *names)];
+}
 
 /* What a node's answer refers to. */
 struct stub_tag {
@@ -161,7 +168,8 @@ static uint64_t stub_begin_command(struct world *world, const struct node *node)
     const uint64_t logged_ms = checks_time_at_ns(world, checks_committed(world)) / NS_PER_MS;
     const bool has_date = command->date_ms != 0 && committed->key_retention_s != 0;
     command->is_surely_dated = has_date && command->date_ms <= logged_ms + KEY_DATE_AHEAD_MS;
-    command->is_remembered = has_date && committed->format_level >= KEY_SHARED_FORMAT_LEVEL;
+    command->is_remembered =
+        has_date && key_sharing_includes(key_sharing_at(committed->format_level), stub_names_of(stubs->count)[0]);
     return stubs->count++;
 }
 
@@ -184,7 +192,7 @@ static void stub_continue_command(struct stubs *stubs, struct stub_command *comm
 static void stub_send(struct world *world, struct member *m, uint64_t number)
 {
     struct stub_command *command = &world->stubs.commands[number % SIM_STUB_COMMANDS];
-    const char *name = stub_names[command->call.name];
+    const char *name = stub_names_of(number)[command->call.name];
     char key[KEY_TEXT_BYTES_MAX];
     const size_t key_bytes = (size_t)snprintf(key, sizeof key, "lockstep-%013" PRIu64 "-%0*" PRIu64, command->date_ms,
                                               command->is_long ? KEY_SHARED_RANDOM_BYTES_MIN : 1, number);
@@ -241,7 +249,7 @@ static void stub_applied(struct world *world, struct stub_command *command, stru
     if (tag.attempt <= command->denied_attempts || (answer->is_repeated && command->possible < 2))
         world_violated(world, "L17: the stubs' command %" PRIu64 " was said to be not applied, and was", tag.number);
 
-    /* A key from before level 700 may be applied once for each name, and a client may be told of any of those. */
+    /* A key from before its level of sharing may be applied once for each name, and a client may be told of any of those. */
     const bool has_reply = answer->index != 0;
     if (!has_reply && command->has_many_names && !stub_is_shared(command)) return;
 

@@ -224,17 +224,33 @@ class Gateway(Case):
         with grpc.secure_channel(self.node.client_endpoint, self.client.grpc()) as direct:
             self.assertEqual(method(direct, "Get")(Note(), SECONDS).number, 0)
 
-    def test_a_key_tells_a_caller_nothing_about_another_and_streams_pass(self):  # F19
+    def test_only_the_first_sender_of_a_generated_key_gets_the_reply(self):  # E11
+        ada, bob = self.issuer.token("ada"), self.issuer.token("bob")
+        key = "idempotency-key", f"lockstep-{time.time_ns() // 1000000}-{uuid.uuid4().hex}"
+        payment = Note(number=100)
+        self.assertEqual(self.call(ada, "Add", payment, key).number, 100)
+        self.assertEqual(self.rejection(bob, "Add", payment, key).code(), Status.ALREADY_EXISTS)
+
+        # Another gateway for the same caller, and a client that is no proxy.
+        for identity, metadata in (self.longest, [key, ("lockstep-caller", "ada")]), (self.client, [key]):
+            channel = self.enterContext(grpc.secure_channel(self.node.client_endpoint, identity.grpc()))
+            with self.assertRaises(grpc.RpcError) as caught:
+                method(channel, "Add")(payment, SECONDS, metadata)
+            self.assertEqual(caught.exception.code(), Status.ALREADY_EXISTS)
+
+        self.assertEqual(self.call(ada, "Add", payment, key).number, 100)
+        self.assertEqual(self.call(ada, "Get", Note()).number, 100)
+
+    def test_an_own_key_tells_a_caller_nothing_about_another_and_streams_pass(self):  # F19
         ada, bob = self.issuer.token("ada"), self.issuer.token("bob")
         follow = method(self.channel, "Follow", "unary_stream")
         totals = follow(Note(number=1), SECONDS, credentials=grpc.access_token_call_credentials(ada))
 
-        for text in "order-1", f"lockstep-{time.time_ns() // 1000000}-{uuid.uuid4().hex}":
-            key = "idempotency-key", text
-            for _ in range(2):
-                rejection = self.rejection(ada, "Add", Note(text="details", number=3), key)
-                self.assertEqual(status_details(rejection), ["", "xxx"])
-                self.assertEqual(self.call(bob, "Add", Note(text="who"), key).text, "gw/bob")
+        key = "idempotency-key", "order-1"
+        for _ in range(2):
+            rejection = self.rejection(ada, "Add", Note(text="details", number=3), key)
+            self.assertEqual(status_details(rejection), ["", "xxx"])
+            self.assertEqual(self.call(bob, "Add", Note(text="who"), key).text, "gw/bob")
 
         self.call(bob, "Add", Note(number=1))
         self.assertEqual(next(totals).number, 1)

@@ -132,9 +132,17 @@ struct key_id key_shared_id_of(const char *client, const char *text, size_t text
     const bool is_long = text_bytes >= KEY_RANDOM_AT + KEY_SHARED_RANDOM_BYTES_MIN;
     if (!has_name || !is_long || key_text_date_ms(text, text_bytes) == 0) return (struct key_id){0, 0};
 
-    /* Callers do not trust each other. With a key that it has guessed or seen, one could learn the outcome of another's
-     * command, or keep that command from being applied (F19). */
-    if (command_client_is_caller(client)) return (struct key_id){0, 0};
-
     return key_id_of(NULL, text, text_bytes);
+}
+
+enum key_sharing key_sharing_at(uint32_t format_level)
+{
+    if (format_level >= KEY_SHARED_BY_CALLERS_FORMAT_LEVEL) return KEY_SHARING_ALL;
+    return format_level >= KEY_SHARED_FORMAT_LEVEL ? KEY_SHARING_EXCEPT_CALLERS : KEY_SHARING_NONE;
+}
+
+bool key_sharing_includes(enum key_sharing sharing, const char *client)
+{
+    if (sharing != KEY_SHARING_EXCEPT_CALLERS) return sharing == KEY_SHARING_ALL;
+    return client == NULL || !command_client_is_caller(client);
 }

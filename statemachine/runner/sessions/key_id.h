@@ -8,8 +8,8 @@
  * An id depends on the client's name. A dated key whose random part is too long to repeat by chance counts for all
  * clients instead. From format level 700, its command also carries the "shared id": the id that the key has for a client
  * without a name. The key is stored under the shared id, and is looked up under both, because a copy from before that
- * level is stored under the first. A client without a name needs no second id. The keys of a proxy's caller
- * are never shared. */
+ * level is stored under the first. For a proxy's caller, all this begins at level 800. A client without a name needs no
+ * second id. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_SESSIONS_KEY_ID_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_SESSIONS_KEY_ID_H
 
@@ -22,7 +22,11 @@ enum {
     KEY_DATE_SHIFT = 22,
     KEY_SHARED_RANDOM_BYTES_MIN = 32, /* as in the keys that the client libraries generate */
     KEY_SHARED_FORMAT_LEVEL = 700,
+    KEY_SHARED_BY_CALLERS_FORMAT_LEVEL = 800,
 };
+
+/* Whose commands may carry a shared id. Followers send these numbers to the leader. */
+enum key_sharing { KEY_SHARING_NONE, KEY_SHARING_EXCEPT_CALLERS, KEY_SHARING_ALL };
 
 struct key_id {
     uint64_t session, seq;
@@ -44,6 +48,10 @@ uint64_t key_text_date_ms(const char *text, size_t text_bytes);
 
 /* The shared id of a client's key, without the date; zero = it has none. The arguments are those of key_id_of(). */
 struct key_id key_shared_id_of(const char *client, const char *text, size_t text_bytes);
+
+enum key_sharing key_sharing_at(uint32_t format_level);
+/* client: as for key_id_of() */
+bool key_sharing_includes(enum key_sharing sharing, const char *client);
 
 /* The bits of a seq that a key has both with and without its date. */
 static inline uint64_t key_seq_common(uint64_t seq)

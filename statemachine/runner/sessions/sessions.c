@@ -476,10 +476,14 @@ struct reply sessions_key_rejection(enum key_verdict verdict, const uint64_t *wi
 }
 
 /* The reply to a shared key is stored under a session that also depends on the client's name. So every client finds the
- * key, but only one finds the reply (E11). A sum lets session_packing.c predict that session. */
-static uint64_t sessions_shared_reply_session(struct key_id shared, const char *client)
+ * key, but only one finds the reply (E11). */
+static uint64_t sessions_shared_reply_session(struct key_ids ids, const char *client)
 {
-    return shared.session + (XXH3_64bits(client, strlen(client)) >> 2 | 1);
+    /* A caller may be free to choose its name, so it needs a cryptographic hash of that name. Its own id is one. */
+    if (command_client_is_caller(client)) return ids.own.session;
+
+    /* A sum lets session_packing.c predict the session. */
+    return ids.shared.session + (XXH3_64bits(client, strlen(client)) >> 2 | 1);
 }
 
 static bool sessions_find_key_reply(const struct sessions *s, const struct key *key, struct reply *ret)
@@ -500,7 +504,7 @@ bool sessions_judge_key(struct sessions *sessions, struct key_ids ids, const cha
     if (key == NULL && ids.shared.session != 0) {
         id = ids.shared;
         key = keys_find(sessions->keys, id);
-        sessions->reply_session = sessions_shared_reply_session(id, client);
+        sessions->reply_session = sessions_shared_reply_session(ids, client);
     }
 
     sessions->request_hash = (uint32_t)XXH3_64bits(request, request_bytes);
@@ -526,7 +530,7 @@ void sessions_prefetch_key(const struct sessions *sessions, struct key_ids ids, 
     struct key_id reply = ids.own;
     keys_prefetch(sessions->keys, ids.own);
     if (ids.shared.session != 0) {
-        reply = (struct key_id){sessions_shared_reply_session(ids.shared, client), ids.shared.seq};
+        reply = (struct key_id){sessions_shared_reply_session(ids, client), ids.shared.seq};
         keys_prefetch(sessions->keys, ids.shared);
     }
 

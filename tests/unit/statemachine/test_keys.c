@@ -67,7 +67,7 @@ static int propose_with(const char *key, const char *request, struct reply reply
 {
     struct key_id id = key_id_of(client, key, strlen(key));
     struct key_id shared = {0, 0};
-    if (format_level >= KEY_SHARED_FORMAT_LEVEL) shared = key_shared_id_of(client, key, strlen(key));
+    if (key_sharing_includes(key_sharing_at(format_level), client)) shared = key_shared_id_of(client, key, strlen(key));
 
     const uint64_t date_ms = key_text_date_ms(key, strlen(key));
     if (date_ms != 0 && retention_ns != 0) {
@@ -439,20 +439,23 @@ TEST_LOOP(keys_from_fast_clocks_are_parked_only_from_level_700, 0, 2)
     ck_assert_uint_eq(sessions_key_count(table), is_finalized ? 1 : 0);
 }
 
-static const char *const names[] = {"ann", "bob", ""};
+/* The last two names have equal XXH3 hashes, except for the three bits that a reply's session does not depend on. */
+static const char *const names[] = {
+    "ann", "bob", "", "gw1/ada", "gw2/ada", "gw/testsdbopmhoccjfljoia", "gw/testsneholcnkingepjcb"};
+enum { NAME_COUNT = sizeof names / sizeof *names };
 
-TEST_LOOP(another_client_gets_the_outcome_of_a_generated_key_but_never_the_reply, 0, 6) /* E11 */
+TEST_LOOP(another_client_gets_the_outcome_of_a_generated_key_but_never_the_reply, 0, 2 * NAME_COUNT) /* E11 */
 {
-    const char *owner = names[_i % 3];
-    const uint64_t date_ns = _i < 3 ? now_ns : now_ns + 2 * HOUR;
+    const char *owner = names[_i % NAME_COUNT];
+    const uint64_t date_ns = _i < NAME_COUNT ? now_ns : now_ns + 2 * HOUR;
     begin_with(3, 600 * SECOND);
     client = owner;
     ck_assert_int_eq(propose(generated(date_ns, 0)), APPLIED);
     ck_assert_int_eq(propose_with(generated(date_ns, 1), "request", reply_of(9, 5)), APPLIED);
 
-    for (unsigned i = 0; i < 6; i++) {
-        if (i == 3) restart();
-        client = names[i % 3];
+    for (unsigned i = 0; i < 2 * NAME_COUNT; i++) {
+        if (i == NAME_COUNT) restart();
+        client = names[i % NAME_COUNT];
 
         for (unsigned number = 0; number < 2; number++) {
             ck_assert_int_eq(propose(generated(date_ns, number)), client == owner ? 0 : LOCKSTEP_EREPLIED);
@@ -469,22 +472,23 @@ TEST(short_and_undated_keys_stay_with_their_client)
 {
     char short_key[64];
     snprintf(short_key, sizeof short_key, "lockstep-%013" PRIu64 "-%031d", now_ns / 1000000, 0);
-    begin_with(16, 600 * SECOND);
+    begin_with(32, 600 * SECOND);
 
-    for (unsigned i = 0; i < 3; i++) {
+    for (unsigned i = 0; i < NAME_COUNT; i++) {
         client = names[i];
         ck_assert_int_eq(propose(short_key), APPLIED);
         ck_assert_int_eq(propose("order-0123456789abcdef0123456789abcdef0123456789abcdef0123456789"), APPLIED);
     }
 }
 
-TEST(a_generated_key_from_before_level_700_keeps_its_reply)
+TEST_LOOP(a_generated_key_from_before_it_was_shared_keeps_its_reply, 0, 2)
 {
-    format_level = 600;
+    client = _i == 0 ? "ann" : "gw/ada";
+    format_level = _i == 0 ? 600 : 700;
     begin_with(3, 600 * SECOND);
     ck_assert_int_eq(propose(generated(now_ns, 0)), APPLIED);
 
-    format_level = 700;
+    format_level += 100;
     restart();
     ck_assert_int_eq(propose(generated(now_ns, 0)), 0);
     ck_assert_mem_eq(answer.body, "reply", 5);
@@ -542,22 +546,6 @@ TEST(callers_of_a_proxy_leave_a_quarter_of_the_space_to_other_clients)
     for (char name[] = "gw/a"; name[3] <= 'z'; name[3]++) taken += use_share(name);
     ck_assert_uint_eq(taken, 96);
     ck_assert_uint_eq(use_share("ann"), 16);
-}
-
-TEST(a_generated_key_of_a_caller_neither_reveals_nor_blocks_the_command_of_another) /* F19 */
-{
-    static const char *const clients[] = {"gw/ada", "gw/bob", "ann", "gw/eve"};
-    char key[KEY_TEXT_BYTES_MAX];
-    begin_with(64, 600 * SECOND);
-    snprintf(key, sizeof key, "lockstep-%013" PRIu64 "-%032d", now_ns / 1000000, 7);
-
-    for (int round = 0; round < 2; round++) {
-        for (int32_t i = 0; i < 4; i++) {
-            client = clients[i];
-            ck_assert_int_eq(propose_with(key, client, reply_of(i, 5)), round == 0 ? APPLIED : 0);
-            if (round == 1) ck_assert_int_eq(answer.code, i);
-        }
-    }
 }
 
 TEST(half_of_a_share_is_reported)

@@ -121,7 +121,7 @@ TEST(commands_queries_and_keys_have_the_name_of_the_caller) /* F19 */
     const struct fake_asked *asked = rig.node.asked;
     ck_assert_str_eq(asked[0].command.client, "gw/ada");
     ck_assert_uint_eq(asked[0].command.session, key_id_of("gw/ada", key, strlen(key)).session);
-    ck_assert_uint_eq(asked[0].command.shared_key.session, 0);
+    ck_assert_uint_eq(asked[0].command.shared_key.session, key_id_of(NULL, key, strlen(key)).session);
     ck_assert_str_eq(asked[1].query.client, "gw/admin");
     ck_assert_uint_ne(asked[1].query.caller, asked[2].query.caller);
 }

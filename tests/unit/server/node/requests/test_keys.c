@@ -119,20 +119,25 @@ TEST(follower_that_has_missed_the_upgrade_cannot_bring_an_evicted_key_back) /* E
     expect_words(warnings_of(leader), "the client ann has sent an idempotency key whose date is too old");
 }
 
-TEST(generated_key_is_applied_once_although_a_follower_has_missed_the_change_to_level_700) /* E11 */
+/* _i: 0 = the keys of clients become shared at level 700; 1 = those of callers do at level 800 */
+TEST_LOOP(generated_key_is_applied_once_although_a_follower_has_missed_the_change_of_level, 0, 2) /* E11 */
 {
+    const char *sender = _i == 0 ? "ann" : "gw1/ada";
+    const char *second_sender = _i == 0 ? "bob" : "gw2/ada";
+    const uint32_t level = _i == 0 ? 600 : 700;
     char before[64], after[64];
-    begin_upgraded(600, 700);
+    begin_upgraded(level, level + 100);
     snprintf(before, sizeof before, "lockstep-%013" PRIu64 "-%032d", wall_ms(), 1);
     snprintf(after, sizeof after, "lockstep-%013" PRIu64 "-%032d", wall_ms(), 2);
 
-    /* Below level 700 the log has no shared ids, so this key stays with its client. */
-    const uint32_t old = propose_generated(leader, "ann", before);
+    /* The log has no shared id for this sender yet, so the key stays with it. */
+    const uint32_t old = propose_generated(leader, sender, before);
     const log_position old_position = outcome_of(old).position;
+    ck_assert_uint_eq(outcome_of(cluster_propose_again(cluster, old, follower, true)).position, old_position);
     cluster_pause(cluster, follower, true);
     expect_done(operate(leader, (struct node_machine_request){.action = NODE_MACHINE_FINALIZE_UPGRADE}));
 
-    const uint32_t first = propose_generated(leader, "ann", after);
+    const uint32_t first = propose_generated(leader, sender, after);
     const log_position position = outcome_of(first).position;
 
     /* The follower forwards the copy before it has read what it has missed. */
@@ -144,8 +149,8 @@ TEST(generated_key_is_applied_once_although_a_follower_has_missed_the_change_to_
     ck_assert_uint_eq(outcome_of(cluster_propose_again(cluster, old, follower, true)).position, old_position);
 
     /* The rig gives each proposal a payload of its own, so another client's use of a key is another request. */
-    ck_assert_int_eq(outcome_of(propose_generated(follower, "bob", after)).error, LOCKSTEP_EINVAL);
-    ck_assert_int_eq(outcome_of(propose_generated(follower, "bob", before)).state, PROPOSAL_APPLIED);
+    ck_assert_int_eq(outcome_of(propose_generated(follower, second_sender, after)).error, LOCKSTEP_EINVAL);
+    ck_assert_int_eq(outcome_of(propose_generated(follower, second_sender, before)).state, PROPOSAL_APPLIED);
     expect_healthy(CLUSTER_V1);
 }
 
