@@ -4,11 +4,13 @@ and of this build. See harness/comparison.py."""
 
 import pathlib
 import shutil
+import time
+import uuid
 
 from harness import bank, network, programs, settings
 from harness.case import main
 from harness.cluster import STEADY
-from harness.comparison import Comparison, Unserved, use
+from harness.comparison import Changed, Comparison, Unserved, use
 
 
 class ChannelFiles(Comparison):
@@ -128,6 +130,37 @@ class BehindAForwardedPort(Comparison):
 
         self.record("propose -", self.output_of([self.builder.path, "propose", "-", *flags], stdin=lines))
         self.record("query", self.output_of([self.builder.path, "query", "get count", *flags]))
+
+
+class Callers(Comparison):
+    """Two tenants pay through one gateway, and each repeats its payment."""
+
+    def pay(self, key_of):
+        directory = shutil.copytree(self.old_file("examples/service"), pathlib.Path(self.directory, "bank"))
+        programs.run(self.builder.path, "machine", "build", "bank.c", "bank.proto", directory=directory)
+        cluster = self.cluster(nodes=1, tls=True, machine=str(directory / "bank.so"))
+        gateway = cluster.grant("gw", ["proxy", "write:/bank.v1.Bank/*"])
+        url = f"https://{cluster.start().ready().client_endpoint}/bank.v1.Bank/Deposit"
+        curl = ["curl", "-sS", "--noproxy", "*", "--cacert", gateway.ca, "--cert", gateway.certificate]
+
+        for caller in ("ada", "bob"):
+            headers = ["-H", f"lockstep-caller: {caller}", "-H", f"Idempotency-Key: {key_of(caller)}"]
+            command = [*curl, "--key", gateway.key, *headers, url, "-d", '{"name":"shop","cents":100}']
+            self.record(caller, self.output_of(command), self.output_of(command))
+
+    @use()
+    def test_they_have_generated_keys(self):
+        self.pay(lambda _: f"lockstep-{time.time_ns() // 1_000_000}-{uuid.uuid4().hex}")
+
+    @use()
+    def test_they_derive_their_own_keys_from_one_event(self):
+        event = uuid.uuid4()
+        self.pay(lambda _: event)
+
+    @use(Changed("0.7.0", '"outcome":"applied"', "If callers behind a proxy derive their dated keys"))
+    def test_they_derive_dated_keys_from_one_event(self):
+        key = f"lockstep-{time.time_ns() // 1_000_000}-{uuid.uuid4()}"
+        self.pay(lambda _: key)
 
 
 if __name__ == "__main__":

@@ -188,6 +188,7 @@ long_upgrade() {
     check "upgrade to another runtime: Rust" system_python tests/system/test_runtimes.py Rust
     check "upgrade from the last release: kv" system_python tests/system/test_upgrade.py Kv Addresses
     check "upgrade from the last release: a gRPC service" system_python tests/system/test_upgrade.py Service
+    check "upgrade from the last release: two gateways" system_python tests/system/test_upgrade_gateways.py
     check "upgrade from the last release: an overload" system_python tests/system/test_upgrade_overload.py
 
     for file in extensions/*/tests/system/test_*_upgrade.py; do
