@@ -304,7 +304,7 @@ impl<'call, Row: Message, Order> Scan<'call, Row, Order> {
     /// Up to `size` rows. The token is empty, or comes from the previous page with the same index, prefix and
     /// direction. Any other token, or a size of 0, is rejected with `INVALID_ARGUMENT`.
     ///
-    /// A page ends early if it would be too large for a reply, so only an empty token marks the end.
+    /// In a query, a page ends early if it would be too large for a reply, so only an empty token marks the end.
     pub fn page(self, token: &str, size: usize) -> Result<RowPage<Row>> {
         let RowPage { rows, next_page_token } = self.page_with_ids(token, size)?;
         let rows = rows.into_iter().map(|(_, row)| row).collect();

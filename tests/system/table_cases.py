@@ -29,6 +29,7 @@ All but C also have the table `line`, whose ids are Key(TEXT, NUMBER), and which
   first ORDER [reverse]        reply the first id by id or rank, or "none"
   line TEXT NUMBER [KIB]       write a line of that size. In TEXT, the digits 0 and 1 stand for those bytes
   lines TEXT [TOKEN]           reply the count of the lines of TEXT, "TEXT/NUMBER," for a page of 10, and the next token
+  ? TEXT [TOKEN]               the same as a query
   decode SHAPE TEXT NUMBER     decode Key(TEXT, NUMBER), and reply the number. SHAPE is one of these:
                                  byte (text and 8 unsigned bits), rest (text and a key), short (only text),
                                  long (text and two numbers), swapped (a number and text)
@@ -153,9 +154,9 @@ CASES = [
         WRAPPERS,
     ),
     Case(
-        "a page ends before it is too large for a reply",
+        "a query's page ends before it is too large for a reply, and a command's is whole",
         [(f"line a {number} 900", "ok") for number in (1, 2, 3)]
-        + [("lines a", "3,a/1,a/2,(?P<token>[0-9a-f]+)"), ("lines a {token}", "3,a/3,")],
+        + [("lines a", "3,a/1,a/2,a/3,"), ("? a", "3,a/1,a/2,(?P<token>[0-9a-f]+)"), ("? a {token}", "3,a/3,")],
         WRAPPERS,
     ),
     # Nothing leaks, and nothing is overwritten.
@@ -178,11 +179,11 @@ CASES = [
 
 
 def commands_of(plugin, lines):
-    """Run the lines in the kit, and return its record of each command."""
+    """Run the lines in the kit, and return its record of each command and query."""
     script = "".join(f"{line}\n" for line in lines).encode()
     _, out, errors = process.run([settings.PROGRAM, "machine", "run", plugin, "-o", "json"], stdin=script)
 
-    calls = [call for call in map(json.loads, out.splitlines()) if call["kind"] == "command"]
+    calls = [call for call in map(json.loads, out.splitlines()) if call["kind"] in ("command", "query")]
     assert len(calls) == sum(not line.startswith("+") for line in lines), out + errors
     return calls
 

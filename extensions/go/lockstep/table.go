@@ -183,8 +183,8 @@ func (t *Table[Row]) Count(reader Reader, ids Range) int {
 }
 
 // Page returns up to size rows in the order of their ids. The token is empty, or comes from the previous page.
-// A page ends early if it would be too large for a reply, so only an empty nextToken marks the last page. An invalid
-// token or size rejects the call with INVALID_ARGUMENT.
+// In a query, a page ends early if it would be too large for a reply, so only an empty nextToken marks the last page.
+// An invalid token or size rejects the call with INVALID_ARGUMENT.
 func (t *Table[Row]) Page(reader Reader, ids Range, token string, size int) (rows []Row, nextToken string) {
 	_, rows, nextToken = t.PageWithIDs(reader, ids, token, size)
 	return rows, nextToken

@@ -241,10 +241,10 @@ static inline bool lockstep_scan_next(struct lockstep_state *state, struct locks
     return state->calls->tables->next(state, scan);
 }
 
-/* Like lockstep_scan_next(), but also return false before a row that would make the page too large for a reply.
- * lockstep_scan_token() then continues with that row. The limit is a little under 4 MiB in the query of a service, which
- * is what gRPC clients accept, and under 2 MiB in any other command or query. Other calls, such as a timer's, have no
- * reply and no limit. The first row always fits.
+/* Like lockstep_scan_next(), but in a query also return false before a row that would make the page too large for a
+ * reply. lockstep_scan_token() then continues with that row. The limit is a little under 4 MiB in a service, which is
+ * what gRPC clients accept, and otherwise under 2 MiB. The first row always fits. The page of a command, a timer or any
+ * other call never ends early.
  * page_bytes  the size of the page so far, with its ids; begin with 0 */
 static inline bool lockstep_scan_next_in_page(struct lockstep_state *state, struct lockstep_scan *scan,
                                               size_t *page_bytes)

@@ -453,8 +453,8 @@ public:
         return count(state, IdRange{prefix});
     }
 
-    /* Return up to `size` rows of a scan. The token is empty, or comes from the previous page. A page ends early if it
-     * would be too large for a reply, so only an empty token marks the end; see lockstep_scan_next_in_page(). */
+    /* Return up to `size` rows of a scan. The token is empty, or comes from the previous page. A query's page ends early
+     * if it is too large for a reply, so only an empty token marks the end; see lockstep_scan_next_in_page(). */
     template <PageItems items = kRowsOnly>
     PageOf<items> page(State state, const IdRange &ids, std::string_view token, size_t size) const
     {

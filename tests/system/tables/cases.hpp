@@ -144,6 +144,13 @@ inline int ListLines(State state, const Key &prefix, std::string_view token)
     return state.reply(page.next_page_token);
 }
 
+inline int Query(State state, std::string_view query)
+{
+    std::string text, token;
+    std::istringstream{std::string(query)} >> text >> token;
+    return ListLines(state, Key(SwapDigits(text)), token);
+}
+
 inline int Decode(std::string_view shape, const Key &key)
 {
     if (shape == "byte") return std::get<1>(Key::decode<std::string, uint8_t>(key));

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The state machine of table_cases.py, which describes its commands. It does without prost, so that rustc can build it.
-use lockstep_state::{key, Index, Key, Message, Refusal, Result, State, Table};
+use lockstep_state::{key, Index, Key, Message, Refusal, Result, State, Table, View};
 
 /// Stored as the words of the command `put`. Its decoder reads only ASCII.
 struct Item {
@@ -118,7 +118,7 @@ fn put_line(state: &State, text: &str, number: &str, kibibytes: &str) -> Result 
     LINES.replace(state, id, &item_of(filler, 0, "-"))
 }
 
-fn list_lines(state: &State, prefix: &Key, token: &str) -> Result {
+fn list_lines(state: &View, prefix: &Key, token: &str) -> Result {
     write!(state, "{},", LINES.scan(state).prefix(prefix).count())?;
 
     let page = LINES.scan(state).prefix(prefix).page_with_ids(token, 10)?;
@@ -127,6 +127,12 @@ fn list_lines(state: &State, prefix: &Key, token: &str) -> Result {
         write!(state, "{}/{number},", text.replace('\0', "0").replace('\x01', "1"))?;
     }
     state.reply(page.next_page_token)
+}
+
+fn query(view: &View, query: &[u8]) -> Result {
+    let query = String::from_utf8_lossy(query);
+    let (text, token) = query.split_once(' ').unwrap_or((&query, ""));
+    list_lines(view, &key!(line_text(text)), token)
 }
 
 fn decode(shape: &str, key: Key) -> i64 {
@@ -177,6 +183,7 @@ lockstep_state::machine! {
     name: "cases",
     version: "1",
     apply: apply,
+    query: query,
     on_timer: |state, _, _| save(state, item_of(state.new_id(), ITEMS.scan(state).count(), "-")),
     schema: &[&ITEMS, &LINES],
 }

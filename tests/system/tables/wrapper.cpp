@@ -316,5 +316,5 @@ static int Apply(State state, std::string_view word)
     return cases::Apply(state, word);
 }
 
-LOCKSTEP_MANAGED("notes", "1", .apply = lockstep::handler<Apply>, .on_timer = lockstep::handler<cases::OnTimer>,
-                 .schema = &kSchema);
+LOCKSTEP_MANAGED("notes", "1", .apply = lockstep::handler<Apply>, .query = lockstep::handler<cases::Query>,
+                 .on_timer = lockstep::handler<cases::OnTimer>, .schema = &kSchema);

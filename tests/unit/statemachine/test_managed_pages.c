@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_managed_pages.c - a page ends before it is too large for its reply. table_cases.py tests the wrappers. */
+/* test_managed_pages.c - a query's page ends before it is too large for a reply. table_cases.py tests the wrappers. */
 #include "tests/support/direct.h"
 #include "tests/support/unit.h"
 
@@ -21,7 +21,6 @@ static const struct lockstep_table_spec blobs = {.name = "blob", .indexes = {&by
 
 static struct direct machine;
 static const struct lockstep_index_spec *order;
-static bool moves_third_row;
 static char pages[64]; /* the ids of each page, followed by a bar */
 
 static void blob_put(struct lockstep_state *state, char id, char rank, size_t kibibytes)
@@ -49,10 +48,8 @@ static int blobs_read_pages(struct lockstep_state *state, struct lockstep_bytes)
 
     do {
         struct lockstep_scan scan = {.table = &blobs, .index = order, .page_token = token};
-        for (size_t page_bytes = 0; lockstep_scan_next_in_page(state, &scan, &page_bytes);) {
+        for (size_t page_bytes = 0; lockstep_scan_next_in_page(state, &scan, &page_bytes);)
             text_append(pages, sizeof pages, "%s", lockstep_string(state, scan.id));
-            if (moves_third_row && strlen(pages) == 1) blob_put(state, 'c', 25, 900);
-        }
 
         text_append(pages, sizeof pages, "|");
         token = lockstep_scan_token(state, &scan);
@@ -84,7 +81,6 @@ static void blobs_open(void)
     table = managed_machine(&definition);
     direct_open(&machine, &table);
     order = &by_rank;
-    moves_third_row = false;
 }
 
 static void blobs_close(void)
@@ -108,11 +104,10 @@ TEST(the_query_of_a_service_gets_what_a_grpc_client_accepts)
     ck_assert_str_eq(pages, "abc|de|");
 }
 
-TEST(a_moved_row_that_does_not_fit_comes_on_the_next_page_of_its_call) /* TB5 */
+TEST(a_command_gets_whole_pages)
 {
-    moves_third_row = true;
     ck_assert_int_eq(direct_say(&machine, "read"), 0);
-    ck_assert_str_eq(pages, "ab|c|d|e|");
+    ck_assert_str_eq(pages, "abcde|");
 }
 
 TEST(a_call_without_a_reply_gets_whole_pages)

@@ -219,12 +219,13 @@ static bool scan_may_be_stale(const struct managed *managed, const struct own_wr
     return index_is_swept(managed, ret_index);
 }
 
-/* What the rows of a page may take in the reply of the open call. */
+/* What the rows of a page may take in the reply of the open call. Only a query has a limit: a command may compute with
+ * its page instead of returning it, and would store a wrong result if rows were missing. */
 static size_t page_bytes_max(const struct managed_call *call)
 {
     const struct lockstep_command *command = call->interface.command;
     const bool is_from_client = command->kind == LOCKSTEP_CALL || command->kind == LOCKSTEP_FROM_CLIENT;
-    if (command == &call->no_command || !is_from_client) return SIZE_MAX;
+    if (command == &call->no_command || !is_from_client || call->may_change) return SIZE_MAX;
 
     return (call->interface.call != nullptr ? GRPC_RESPONSE_BYTES_DEFAULT : sizeof call->reply) - PAGE_MARGIN_BYTES;
 }
@@ -261,7 +262,6 @@ bool table_scan_next_in_page(struct lockstep_state *state, struct lockstep_scan 
     struct own_writes *writes = scan_state_of(scan)->writes;
     struct lockstep_range position = scan->position;
     for (struct found_row found; scan_advance(managed, writes, &position, &found);) {
-        /* own_writes_hide() counts a visit, so a row that is left for the next page must not get there. */
         const size_t total_bytes = *page_bytes + found.id.count + found.row.count + PAGE_ROW_FRAMING_BYTES;
         if (*page_bytes > 0 && total_bytes > page_bytes_max(&managed->call)) return false;
 

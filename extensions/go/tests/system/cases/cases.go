@@ -153,10 +153,10 @@ func first(tx *lockstep.Tx, order string, reverse bool) []byte {
 
 var swapDigits = strings.NewReplacer("0", "\x00", "1", "\x01", "\x00", "0", "\x01", "1").Replace
 
-func listLines(tx *lockstep.Tx, prefix lockstep.Key, token string) []byte {
-	reply := fmt.Appendf(nil, "%d,", lines.Count(tx, prefix.Range()))
+func listLines(reader lockstep.Reader, prefix lockstep.Key, token string) []byte {
+	reply := fmt.Appendf(nil, "%d,", lines.Count(reader, prefix.Range()))
 
-	ids, _, token := lines.PageWithIDs(tx, prefix.Range(), token, 10)
+	ids, _, token := lines.PageWithIDs(reader, prefix.Range(), token, 10)
 	for _, id := range ids {
 		var text string
 		var position int64
@@ -164,6 +164,11 @@ func listLines(tx *lockstep.Tx, prefix lockstep.Key, token string) []byte {
 		reply = fmt.Appendf(reply, "%s/%d,", swapDigits(text), position)
 	}
 	return append(reply, token...)
+}
+
+func query(view *lockstep.View, query []byte) ([]byte, error) {
+	text, token, _ := strings.Cut(string(query), " ")
+	return listLines(view, lockstep.NewKey(swapDigits(text)), token), nil
 }
 
 func decode(shape string, key lockstep.Key) (result int64) {
@@ -261,6 +266,7 @@ func init() {
 		Version: "1",
 		Tables:  []lockstep.AnyTable{items, lines},
 		Apply:   apply,
+		Query:   query,
 		OnTimer: onTimer,
 	})
 }
