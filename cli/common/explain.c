@@ -92,13 +92,17 @@ static const struct error_text {
      "", "Do not resend the command. Use a query to read its result."},
     {LOCKSTEP_ESKIPPED, "The command is in the log, but the state machine crashed or hung while applying it.",
      "Every replica skips the command and continues.",
-     "Find the cause with 'lockstep machine skip --list', fix the state machine, and run 'lockstep machine upgrade'."},
-    {LOCKSTEP_EQUARANTINED, "The command was rejected because an identical command was recently skipped.",
+     "Find the cause with 'lockstep machine skip --list', fix the state machine, and run 'lockstep machine upgrade'. "
+     "A handler that needs more than its CPU limit must call lockstep_allow() first."},
+    {LOCKSTEP_EQUARANTINED,
+     "The command was rejected because it failed a rehearsal, or an identical command was recently skipped.",
      "The quarantine expires after one minute.",
-     "Stop sending this command until the state machine is fixed. 'lockstep machine skip --list' shows the cause."},
+     "Stop sending this command until the state machine is fixed. 'lockstep machine calls' shows the cause. A "
+     "handler that needs more than its CPU limit must call lockstep_allow() first."},
     {LOCKSTEP_EMACHINE, "The state machine crashed or hung while running this query.",
      "The node restarts its state machine, and rejects the same query for one minute.",
-     "Find the cause in the node's log, and fix the state machine."},
+     "Find the cause in the node's log, and fix the state machine. A handler that needs more than its CPU limit must "
+     "call lockstep_allow() first."},
     {LOCKSTEP_EDENIED, "The client lacks a required permission, or tried to upload a plugin over unencrypted TCP.", "",
      "Add the permission named in the error message to the client's entry under [access], in every node's "
      "configuration file."},

@@ -86,7 +86,7 @@ static struct work *work_of(struct api *api, uint64_t tag)
 static void on_proposed(void *api, uint64_t tag, const struct reply *outcome)
 {
     const struct work *work = work_of(api, tag);
-    if (outcome->error == LOCKSTEP_ESKIPPED && !outcome->is_repeated) rehearsal_note_crash(api, work);
+    if (outcome->error == LOCKSTEP_ESKIPPED && !outcome->is_repeated) rehearsal_note_crash(api, work, outcome);
 
     if (work->kind == WORK_BATCH) {
         stream_answered(api, (uint32_t)tag, outcome);

@@ -386,8 +386,12 @@ static inline int rehearsal_ask(struct call *call, const struct node_command *co
     return rehearsal_advance(call, command, has_pending);
 }
 
-/* The work's command was skipped. */
-void rehearsal_note_crash(struct api *api, const struct work *work);
+/* The work's command was skipped, or has failed its rehearsal. The body of `outcome` describes the fault. */
+void rehearsal_note_crash(struct api *api, const struct work *work, const struct reply *outcome);
+
+/* The outcome of a command of this call that is quarantined. Its body describes the last fault of the call's client and
+ * method, if this node knows it, and is valid until the next use of a rehearsal function. */
+struct reply rehearsal_rejection(const struct call *call);
 
 /* Handle the node's answer to a rehearsal, and free the work. */
 void rehearsal_answered(struct api *api, uint32_t work, const struct reply *answer);

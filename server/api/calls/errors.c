@@ -67,6 +67,13 @@ static const char *error_too_big_text(struct api *api, const char *what, char sc
     return scratch;
 }
 
+#define QUARANTINED_TEXT                                                                                               \
+    "the command has crashed or hung the state machine, in a rehearsal or when this client sent it in the last minute"
+
+/* For a fault whose cause this node does not know. A handler that is merely slow looks like one that hangs. */
+#define CPU_LIMIT_ADVICE                                                                                               \
+    ". If it has reached its CPU limit, its handler must call lockstep_allow() before the slow work"
+
 /* The message for an error. Returns a constant, or `scratch`. */
 static const char *error_text(struct api *api, int error, const char *what, char scratch[API_ERROR_TEXT_BYTES_MAX])
 {
@@ -106,10 +113,10 @@ static const char *error_text(struct api *api, int error, const char *what, char
     case LOCKSTEP_EDENIED: return "the client lacks a permission for this request; the node's refusals.log names it";
     case LOCKSTEP_EREPLIED: return CALL_REPLY_EVICTED;
     case LOCKSTEP_EQUARANTINED:
-        return "the command has crashed or hung the state machine, in a rehearsal or when this client sent it in the "
-               "last "
-               "minute; an operator can see why with `lockstep machine calls`";
-    case LOCKSTEP_EMACHINE: return "the state machine failed on this query, now or less than a minute ago";
+        return QUARANTINED_TEXT "; an operator can see why with `lockstep machine calls`" CPU_LIMIT_ADVICE;
+    case LOCKSTEP_EMACHINE:
+        return "the state machine failed on this query, now or less than a minute ago; an operator can see why with "
+               "`lockstep machine calls`" CPU_LIMIT_ADVICE;
     default:
         snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s failed: %s", what, lockstep_error_text(error));
         return scratch;
@@ -163,14 +170,17 @@ static const char *reply_error_text(struct api *api, const struct reply *reply, 
         return scratch;
     }
 
-    /* Only a skipped command and a failed query carry a description of the fault in the body. */
-    if (reply->body_bytes == 0 || (reply->error != LOCKSTEP_ESKIPPED && reply->error != LOCKSTEP_EMACHINE))
-        return error_text(api, reply->error, what, scratch);
+    /* Only these errors carry a description of a fault in the body. */
+    const bool is_fault =
+        reply->error == LOCKSTEP_ESKIPPED || reply->error == LOCKSTEP_EQUARANTINED || reply->error == LOCKSTEP_EMACHINE;
+    if (reply->body_bytes == 0 || !is_fault) return error_text(api, reply->error, what, scratch);
 
     /* The body of a forwarded reply came over the network, so sanitize the text. */
     text_printable(why.text, sizeof why.text, reply->body, reply->body_bytes);
     if (reply->error == LOCKSTEP_ESKIPPED)
         snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "command %" PRIu64 " was skipped: %s", reply->position, why.text);
+    else if (reply->error == LOCKSTEP_EQUARANTINED)
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, QUARANTINED_TEXT "; the last fault of this method: %s", why.text);
     else
         snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "the state machine failed on this query: %s", why.text);
     return scratch;
@@ -226,6 +236,12 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
     if (reply_rejects_key(reply)) {
         call_fail_for_key(call, reply);
         return;
+    }
+
+    struct reply rejection;
+    if (error == LOCKSTEP_EQUARANTINED) {
+        rejection = rehearsal_rejection(call);
+        reply = &rejection;
     }
 
     char text[API_ERROR_TEXT_BYTES_MAX], retry[16], position[24], cluster[17];

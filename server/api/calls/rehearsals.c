@@ -17,8 +17,10 @@
  *
  * Each node knows only the skipped commands that it has received itself. */
 #include <stdio.h>
+#include <string.h>
 #include <sys/param.h>
 
+#include "base/text.h"
 #include "base/units.h"
 #include "server/api/calls/calls.h"
 #include "statemachine/runner/channel/channel.h"
@@ -55,7 +57,7 @@ static struct suspect *suspect_take(struct api *api)
     return oldest;
 }
 
-void rehearsal_note_crash(struct api *api, const struct work *work)
+void rehearsal_note_crash(struct api *api, const struct work *work, const struct reply *outcome)
 {
     const struct quota *quota = work->connection->quota;
     struct suspect *suspect = suspect_find(api, quota->caller, work->method);
@@ -76,6 +78,17 @@ void rehearsal_note_crash(struct api *api, const struct work *work)
 
     suspect->until_ns = api_now_ns(api) + SUSPECT_NS;
     suspect->survivals = 0;
+    const struct slice why = reply_body(outcome);
+    text_printable(suspect->why.text, sizeof suspect->why.text, why.data, why.size);
+}
+
+struct reply rehearsal_rejection(const struct call *call)
+{
+    const struct suspect *suspect =
+        suspect_find(call_api(call), call->connection->quota->caller, call->rehearsal.method);
+    const char *why = suspect != nullptr ? suspect->why.text : "";
+
+    return (struct reply){.error = LOCKSTEP_EQUARANTINED, .body = (const uint8_t *)why, .body_bytes = strlen(why)};
 }
 
 static void rehearsal_note_survival(struct api *api, const struct work *work)
@@ -180,7 +193,7 @@ void rehearsal_answered(struct api *api, uint32_t work, const struct reply *answ
 {
     struct call *call = api->works[work].call;
     if (answer->error == LOCKSTEP_EMACHINE) {
-        rehearsal_note_crash(api, &api->works[work]);
+        rehearsal_note_crash(api, &api->works[work], answer);
         node_note_failed_rehearsal(api->node, api->works[work].hash);
     }
     if (answer->error == 0) {

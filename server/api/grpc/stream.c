@@ -292,7 +292,8 @@ static int stream_propose_batch(struct batch *batch, struct pb_list commands)
 
         call->asks_again = false;
         if (rc == LOCKSTEP_EQUARANTINED) {
-            if (!batch_add_outcome(batch, &(struct reply){.error = rc})) return LOCKSTEP_ENOMEM;
+            const struct reply rejection = rehearsal_rejection(call);
+            if (!batch_add_outcome(batch, &rejection)) return LOCKSTEP_ENOMEM;
         } else if (rc != 0) {
             batch_reject_remaining(batch, rest, rc);
             break;

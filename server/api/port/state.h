@@ -268,6 +268,7 @@ struct api {
         uintptr_t method; /* as in struct rehearsal */
         uint64_t until_ns;
         uint32_t survivals, survivals_needed; /* rehearsals since the last crash, and how many of them end the series */
+        struct fault_text why;                /* of the last crash; may be empty */
     } suspects[API_SUSPECTS_MAX];
 
     /* The handlers. */

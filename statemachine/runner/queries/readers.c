@@ -472,13 +472,13 @@ static bool deferred_pass_crash(struct runner *runner, struct deferred_query *qu
     if (is_rehearsal && was_killed)
         return runner_answer_deferred(runner, query->tag, &(struct reply){.error = LOCKSTEP_EFULL}, 0);
 
-    if (is_rehearsal) text_append(why.text, sizeof why.text, " in a rehearsal");
     if (was_killed || board->out_of_memory) text_append(why.text, sizeof why.text, ", probably for lack of memory");
 
     const struct reply reply = {
         .error = LOCKSTEP_EMACHINE, .body = (const uint8_t *)why.text, .body_bytes = strlen(why.text)};
     if (!runner_answer_deferred(runner, query->tag, &reply, 0)) return false;
 
+    if (is_rehearsal) text_append(why.text, sizeof why.text, " in a rehearsal");
     const struct backtrace backtrace = channel_backtrace(board, &runner->setup.file, query->fault.cause);
     runner_profile_add_crash(runner, &query->channel, query->use, &backtrace, why.text);
     if (!is_rehearsal) runner_log(runner, "a long query has failed, and commands continue: %s", why.text);

@@ -100,6 +100,24 @@ TEST_LOOP(after_a_skip_a_command_is_appended_only_if_its_rehearsal_survives, 0, 
     answer_command(0);
 }
 
+TEST_LOOP(a_rejected_command_names_the_fault_or_else_the_cure_for_a_cpu_limit, 0, 2)
+{
+    const struct fault_text why = fault_text((struct machine_fault){CALL_APPLY, CAUSE_CALL_TIMEOUT, 2000});
+
+    /* Another node has received the command that was skipped. */
+    const struct client_call *repeated = send_command(paths[_i]);
+    answer_command(LOCKSTEP_EQUARANTINED);
+    ck_assert_ptr_nonnull(strstr(repeated->message, "If it has reached its CPU limit, its handler must call"));
+
+    crash(paths[_i]);
+    const struct client_call *slow = send_command(paths[_i]);
+    fake_reply(
+        &rig.node,
+        (struct reply){.error = LOCKSTEP_EMACHINE, .body = (const uint8_t *)why.text, .body_bytes = strlen(why.text)});
+    rig_settle(&rig);
+    ck_assert_ptr_nonnull(strstr(slow->message, "reached its CPU limit of 2 s, which lockstep_allow()"));
+}
+
 TEST(another_client_is_not_rehearsed)
 {
     crash(paths[0]);
