@@ -303,11 +303,13 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "skip in doubt",
             .sentence = "NODE does not skip a failing command, because a client may have seen a result.",
-            .advice = "Bring all members back, or skip the command yourself.",
+            .advice = "Upgrade to a fixed state machine, or skip the command yourself.",
             .meaning = "The leader's state machine is halted at a command, and the leader cannot prove that no member "
                        "has applied that command.",
-            .by_itself = "The leader decides when the reports of the members remove the doubt.",
-            .to_do = "Start the missing members. Otherwise run `lockstep machine skip`, which says what is at stake.",
+            .by_itself = "The leader decides if a missing member returns and removes the doubt. It never decides about "
+                         "a command of an earlier leader.",
+            .to_do = "Start any member that is down. If the problem stays, upgrade to a fixed state machine, or run "
+                     "`lockstep machine skip`, which says what is at stake.",
         },
     [PROBLEM_STATE_DIVERGED] =
         {

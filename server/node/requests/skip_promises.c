@@ -21,6 +21,7 @@
  *   The leader sends it no entries, and sees whether it reads the ring. Any sign of life makes it count again.
  * - A member that is not waited for may have an open read from before; see node_era().
  * tests/model/explore/skip.c is a model of this file. */
+#include <inttypes.h>
 #include <string.h>
 
 #include "base/text.h"
@@ -53,6 +54,7 @@ struct node_skip_promises {
     uint64_t look_ns;
     uint64_t halted_ns; /* since when this leader has been halted */
     enum skip_safety safety;
+    bool has_deaf_member; /* a member reports, but does not hear this leader */
     char why[NODE_WHY_BYTES_MAX];
 };
 
@@ -192,6 +194,12 @@ static void skip_promises_doubt(struct node_skip_promises *p, const char *name, 
     text_append(p->why, sizeof p->why, "%s%s %s", p->why[0] != 0 ? ", " : "", name, reason);
 }
 
+static void skip_promises_doubt_deaf(struct node_skip_promises *p, const char *name)
+{
+    p->has_deaf_member = true;
+    skip_promises_doubt(p, name, "does not hear the leader");
+}
+
 /* Returns true if no further promise is worth waiting for. Each reason why a result may have been seen is added to
  * p->why, so the skip is safe only if the result is true and p->why is empty. */
 static bool skip_promises_collect(struct requests *requests, struct log_point at)
@@ -235,7 +243,7 @@ static bool skip_promises_collect(struct requests *requests, struct log_point at
             skip_promises_doubt(p, name, "has applied it");
         else if (is_overdue && (report->skip_promise.term != requests->skip_promise.term ||
                                 report->skip_promise.round != requests->skip_promise.round))
-            skip_promises_doubt(p, name, "does not hear the leader");
+            skip_promises_doubt_deaf(p, name);
         else if (memcmp(&report->skip_promise, &requests->skip_promise, sizeof requests->skip_promise) != 0)
             complete = false;
     }
@@ -313,6 +321,7 @@ void node_skip_promises_step(struct requests *requests)
 {
     if (requests->skip_promises->safety == SKIP_NOT_NEEDED) requests->skip_promises->halted_ns = requests->now_ns;
     requests->skip_promises->safety = SKIP_NOT_NEEDED;
+    requests->skip_promises->has_deaf_member = false;
     requests->skip_promises->why[0] = 0;
 
     skip_promise_expire(requests);
@@ -324,12 +333,40 @@ void node_skip_promises_step(struct requests *requests)
     }
 }
 
+/* Only a member that is away can still remove the doubt, or supply a state. If all are here, waiting helps only if one
+ * of them has got past the place. */
+static void skip_promises_advise(const struct requests *requests, struct problem_text *text)
+{
+    const struct configuration *c = &node_configuration_latest(&requests->replication)->configuration;
+    const struct machine_halt *halt = &requests->machine->halt;
+    bool lacks_member = requests->skip_promises->has_deaf_member;
+
+    for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
+        if (node_member_has_passed(&requests->apply, member->id, halt->at)) {
+            problem_advise(text, "wait until the halted members have caught up with %s, which has not failed there",
+                           member->name);
+            return;
+        }
+        lacks_member |= node_report_of(&requests->apply, member->id) == nullptr;
+    }
+
+    const char *first_step = lacks_member ? "bring all members back, or " : "";
+    if (halt->fault.call == CALL_APPLY)
+        problem_advise(text, "%supgrade to a fixed state machine, or run `lockstep machine skip %" PRIu64 "`",
+                       first_step, halt->at.position);
+    else
+        problem_advise(text, "%sroll back with `lockstep machine upgrade`", first_step);
+}
+
 static void skip_promises_status(const struct requests *requests, struct node_status *ret)
 {
-    if (requests->skip_promises->safety == SKIP_IN_DOUBT && requests->machine->halt.memory_fault == MEMORY_FAULT_NONE)
-        node_warn(ret, PROBLEM_SKIP_IN_DOUBT,
-                  "the leader does not decide automatically, because a client may have seen a result: %s",
-                  requests->skip_promises->why);
+    const struct node_skip_promises *p = requests->skip_promises;
+    if (p->safety != SKIP_IN_DOUBT || requests->machine->halt.memory_fault != MEMORY_FAULT_NONE) return;
+
+    struct problem_text text =
+        problem_fact("the leader does not decide automatically, because a client may have seen a result: %s", p->why);
+    skip_promises_advise(requests, &text);
+    node_warn_about(ret, NODE_WARNING_OWN, PROBLEM_SKIP_IN_DOUBT, &text);
 }
 
 const struct requests_module node_skip_promises_module = {NODE_STATE(skip_promises), .status = skip_promises_status};
