@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The budget and the CPU limit of a call, with runaway.c. No call can reach runner.call_timeout here."""
 
-from harness import settings
+from harness import process, settings
 from harness.case import main
 from test_machine import MachineCase, build, metric
 
@@ -55,13 +55,15 @@ class CpuLimit(BudgetCase):
         self.assertEqual(result["outcome"], "skipped")
         self.assertIn("reached its CPU limit of 2 s", result["text"])
         self.assertEqual(metric(node, "machine_faults_total"), 1)
-        self.assertIn("in the last minute", self.lockstep("propose", "spin", code=5))
-        self.assertIn("in a rehearsal", self.lockstep("propose", "burn 60000", "--timeout", "100s", code=5))
+        for command in "spin", "burn 60000":  # the first is quarantined, and the second fails its rehearsal
+            shown = " ".join(self.lockstep("propose", command, "--timeout", "100s", code=5).split())
+            self.assertRegex(shown, r"in a rehearsal or .* in the last minute.*CPU limit of 2 s, which lockstep_allow")
         self.wait(lambda: "plain machine in a rehearsal" in " ".join(self.lockstep("machine", "calls").split()))
         self.assertEqual(metric(node, "machine_faults_total"), 1)
         self.wait(lambda: "runaway.c:" in self.lockstep("machine", "skip", "--list"))
 
         self.assertIn("reached its CPU limit of 2 s", self.lockstep("query", "spin", "--timeout", "100s", code=1))
+        self.assertIn("lockstep_allow()", self.lockstep("query", "spin", "--timeout", "100s", code=1))
         self.assertEqual(node.write(b"nothing").code, 0)
 
     def test_long_calls_that_wait_or_ask_or_read_are_answered(self):
@@ -69,7 +71,10 @@ class CpuLimit(BudgetCase):
 
         self.lockstep("propose", "sleep 2500", "--timeout", "100s")
         self.lockstep("propose", "allow burn 2500", "--timeout", "100s")
-        self.lockstep("query", "report 2500", "--timeout", "100s")
+
+        # The first client gives up, and its report must not end the process.
+        process.run([settings.PROGRAM, "query", "report 2700", "--timeout", "300ms", "--to", node.client_endpoint])
+        self.lockstep("query", "report 2100", "--timeout", "100s")
         self.assertEqual(metric(node, "machine_faults_total"), 0)
 
 

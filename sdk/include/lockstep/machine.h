@@ -278,9 +278,9 @@ struct lockstep_host {
     /* Since 0.7. For a runtime: the current call has used more than half of its budget, which `status` then reports. */
     void (*report_budget)(void *context, uint64_t used, uint64_t budget);
 
-    /* Since 0.7. For a language runtime whose queries cannot use should_return(). In query() and serve(), returns the
-     * address of a byte that another process sets once nobody waits for the answer. The address is valid until the
-     * call returns. In all other calls and on other threads, returns NULL. */
+    /* Since 0.7. For a language runtime. In query() and serve(), returns the address of a byte that another process sets
+     * to 1 once nobody waits for the answer, and to 2 if the query then runs on for as long as its CPU limit. The address
+     * is valid until the call returns. In all other calls and on other threads, returns NULL. */
     const volatile uint8_t *(*abandoned)(void *context);
 
     /* Since 0.7. For a garbage collector: how many more bytes this process may allocate, or UINT64_MAX if it has no
@@ -424,9 +424,9 @@ struct lockstep_machine {
     uint64_t snapshot_in_fork LOCKSTEP_OPTIONAL;
 
     /* Since 0.7. A command or a query that uses this much CPU time without calling host->progress counts as an endless
-     * loop, and fails immediately. Time spent waiting for the CPU or the disk does not count. The limit applies neither
-     * to replays nor to queries in a forked process, and host->limit_cpu changes it for one call. 0 = calls end only
-     * after runner.call_timeout, and a command is then tried twice. */
+     * loop, and fails immediately. Time spent waiting for the CPU or the disk does not count. Replays, the commands of an
+     * earlier leader and queries in a forked process have no limit, and host->limit_cpu changes it for one call. 0 = calls
+     * end only after runner.call_timeout, and a command is then tried twice. */
     uint64_t cpu_limit_ms LOCKSTEP_OPTIONAL;
 };
 

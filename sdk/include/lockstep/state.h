@@ -182,7 +182,7 @@ struct lockstep_state {
     const struct lockstep_command *command;
     const struct lockstep_host *host; /* for log() and metric() */
     struct lockstep_call *call;       /* in a query of a service (lockstep/service.h): its step; otherwise NULL */
-    bool must_return;                 /* the call is far beyond its budget; see lockstep_allow() */
+    bool must_return;                 /* far beyond its budget, or abandoned; see lockstep_allow() */
 };
 
 #ifdef __cpp_exceptions
@@ -372,8 +372,8 @@ static inline uint64_t lockstep_write_bytes_max(const struct lockstep_state *sta
     return bytes > bytes_min ? bytes : bytes_min;
 }
 
-/* Raise the budget of this call to at least `budget`, and lift its CPU limit. Call this before the work. All other
- * calls wait meanwhile, so prefer to split large work into batches.
+/* Raise the budget of this call to at least `budget`, and lift its CPU limit. Call this before the work, with 0 if that is
+ * an initialization on first use. All other calls wait meanwhile, so prefer to split large work into batches.
  *
  * Each get, put, deletion, count or step of a scan costs 1, also for an index entry, plus 1 for each KiB that it finds or
  * stores. A command, timer or answer that exceeds its budget is rejected with LOCKSTEP_BAD_SIZE on all replicas. Its
@@ -381,8 +381,8 @@ static inline uint64_t lockstep_write_bytes_max(const struct lockstep_state *sta
  * returns false, counts are 0, and changes are ignored. C++, Rust and Go then unwind the call.
  *
  * A command, timer or answer that uses LOCKSTEP_CPU_LIMIT_MS_DEFAULT of CPU time counts as a crash. So does a query that
- * uses as much without any access to the state, or after its client has left. Queries have no budget, and other calls
- * have neither limit. */
+ * uses as much without any access to the state. Queries have no budget, but one that has cost as much, and has outlived
+ * its client by the CPU limit, gets state->must_return. Its lookups stay true. Other calls have neither limit. */
 static inline void lockstep_allow(struct lockstep_state *state, uint64_t budget)
 {
     state->calls->allow(state, budget);

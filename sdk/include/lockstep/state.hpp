@@ -529,7 +529,7 @@ private:
 namespace detail
 {
 
-/* End a call whose accesses no longer work. The runtime has recorded the reason, which overrides this one. */
+/* End a call beyond its budget, whose recorded reason overrides this one, or a query that nobody waits for. */
 inline void unwind_if_over_budget(const lockstep_state *state)
 {
     if (state->must_return && std::uncaught_exceptions() == 0)

@@ -9,12 +9,14 @@
 
 #include "server/node/apply/children.h"
 #include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
 
 enum {
     /* Answers of the state machine handled in one iteration; one answer is always handled. */
     ANSWERS_BYTES_MAX = 1 << 20,
     ANSWER_BYTES_MIN = 64, /* a shorter answer counts as this many bytes */
     QUARANTINE_MAX = 64,
+    ABANDONED_OVERDUE = 2, /* see `abandoned` in struct lockstep_host */
 };
 #define QUARANTINE_NS (60000 * NODE_MS)
 
@@ -37,6 +39,7 @@ struct node_answers {
     /* The channel_query_method() of each query that has crashed or hung after an interruption. */
     uint64_t fragile_methods[CHANNEL_FRAGILE_METHODS_MAX];
     uint32_t fragile_count;
+    uint64_t abandoned_ns;            /* for how long the running query has been abandoned */
     bool abandoned[CHANNEL_TAGS_MAX]; /* by tag */
     bool deferred[CHANNEL_TAGS_MAX];  /* by tag: the query is open, but no longer in the mailbox */
 };
@@ -155,6 +158,7 @@ void node_queries_give(struct apply *apply)
     struct child *child = apply->machine->child;
     struct mailbox_record record;
     uint64_t before = a->given.position;
+    if (node_substitute_goal(apply) != 0) return;
 
     while (child_runs(child) && !apply_machine_refuses(apply) && mailbox_peek(&a->given, &record)) {
         struct query_record query;
@@ -269,16 +273,47 @@ static bool queries_answer(struct apply *apply, const struct reply *reply)
     return true;
 }
 
+/* The query that the child is running, if it runs one: that which the runner names in its backlog, or else the oldest
+ * unanswered one, which is then returned in *ret_oldest. Returns its tag; CHANNEL_TAGS_MAX = the child has no query. */
+static uint32_t queries_find_running(struct node_answers *a, const struct channel_board *board,
+                                     struct mailbox_record *ret_oldest)
+{
+    const uint64_t tag = board->backlog_tag - 1;
+    if (tag < CHANNEL_TAGS_MAX && a->deferred[tag]) return (uint32_t)tag;
+
+    const bool has_oldest = a->open.position != a->given.position && mailbox_peek(&a->open, ret_oldest);
+    return has_oldest ? ret_oldest->type : CHANNEL_TAGS_MAX;
+}
+
+/* Tells a query that it has outlived its client by its CPU limit. A runtime then unwinds it. That would abort the
+ * process in a function that must not throw, so a query that can finish soon is left alone. */
+static void queries_watch_abandoned(struct apply *apply)
+{
+    struct node_answers *a = apply->answers;
+    const struct child *child = apply->machine->child;
+    if (!child_runs(child) || child->status.call.kind != CALL_QUERY || child->stuck_ns == 0) {
+        a->abandoned_ns = 0;
+        return;
+    }
+
+    struct mailbox_record oldest;
+    const uint32_t tag = queries_find_running(a, child->channel.board, &oldest);
+    if (tag == CHANNEL_TAGS_MAX || !a->abandoned[tag]) return;
+
+    const uint64_t limit_ns = child->status.call.cpu_limit_ms * NODE_MS;
+    a->abandoned_ns += apply->passed_ns;
+    if (limit_ns != 0 && a->abandoned_ns >= limit_ns) child->channel.board->abandoned[tag] = ABANDONED_OVERDUE;
+}
+
 bool node_queries_blame(struct apply *apply, struct machine_fault fault)
 {
     struct node_answers *a = apply->answers;
     const struct channel_board *board = apply->machine->child->channel.board;
-    struct mailbox_record oldest;
+    struct mailbox_record oldest = {};
 
-    /* Unless the runner names a query of its backlog, the oldest unanswered one has caused the fault. */
-    const uint64_t tag = board->backlog_tag - 1;
-    const bool is_deferred = tag < CHANNEL_TAGS_MAX && a->deferred[tag];
-    if (!is_deferred && (a->open.position == a->given.position || !mailbox_peek(&a->open, &oldest))) return false;
+    const uint32_t tag = queries_find_running(a, board, &oldest);
+    if (tag == CHANNEL_TAGS_MAX) return false;
+    const bool is_deferred = a->deferred[tag];
 
     /* The query may be correct for a complete loop. The next process gets it again, or a retry if it was deferred. */
     const uint64_t interrupted_method = board->interrupted_method;
@@ -297,7 +332,7 @@ bool node_queries_blame(struct apply *apply, struct machine_fault fault)
         .error = LOCKSTEP_EMACHINE, .body = (const uint8_t *)why.text, .body_bytes = strlen(why.text)};
     if (!is_deferred) return queries_answer(apply, &reply);
 
-    queries_answer_deferred(apply, (uint32_t)tag, &reply);
+    queries_answer_deferred(apply, tag, &reply);
     return true;
 }
 
@@ -376,6 +411,7 @@ void node_answers_step(struct apply *apply)
         node_queries_rewind(apply);
     }
 
+    queries_watch_abandoned(apply);
     node_queries_give(apply);
 }
 

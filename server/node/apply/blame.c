@@ -213,12 +213,16 @@ static bool child_shows_garbage(const struct apply *apply, const struct child *c
 }
 
 /* Whether the CPU limit applies to the current call. Among commands, it applies only to the first attempt at one that no
- * member is known to have applied. So a slower replica can always follow a faster one, and a replay can repeat it. */
+ * member is known to have applied, in the term that has appended it. So a slower replica can follow a faster one, and a
+ * replay can repeat it. */
 static bool child_call_has_cpu_limit(struct apply *apply, const struct child *child)
 {
     const struct runner_call *call = &child->status.call;
     if (call->cpu_limit_ms == 0 || child != apply->machine->child) return false;
     if (call->kind != CALL_APPLY) return call->kind == CALL_QUERY;
+
+    /* An earlier leader may have acknowledged the command without a trace, and no leader skips it automatically (X5). */
+    if (raft_term_at(apply->raft, call->at.index) != raft_current_term(apply->raft)) return false;
 
     const bool is_replay =
         call->at.position <= apply->machine->reached.position || call->at.index <= apply->machine->replay_index;

@@ -49,6 +49,7 @@ static bool flush_is_possible(const struct apply *apply, const struct child *chi
     const raft_index applied = child->status.applied_index;
     if (applied <= snapshot || applied < child->start.index || child->status.at_end) return false;
     if (node_child_fails_snapshots(apply, child) || node_state_differs(apply)) return false;
+    if (node_substitute_goal(apply) != 0) return false;
 
     /* No snapshot may lie between a command and the machine change that affects it (X6). */
     return applied <= node_machine_changes_limit(apply) && !node_machine_changes_reach_back(apply, applied, applied);

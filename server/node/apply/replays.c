@@ -4,6 +4,7 @@
  *
  * Comparing members with each other is not enough. If a state machine depends on the date, for example, two members
  * that restart can agree on a new result, and outvote the member that still has the result that clients were given.
+ * A substitute whose replay differs ends the node instead, because it would rewrite acknowledged commands (D5).
  *
  * Owns: the file `hashes`, a struct replay_record, which carries three facts across a restart:
  * - The newest hashes, and whether a replay has contradicted them. After a contradiction the replica "abstains": its
@@ -60,6 +61,7 @@ struct node_replays {
     raft_index alarm_version; /* the machine-change entry of the version that was active then */
     uint64_t build;           /* of this process */
     bool build_has_differed;
+    bool checks_substitute; /* a substitute has a part in the replay that is compared next */
 };
 
 static uint32_t replay_record_crc(const struct replay_record *record)
@@ -90,6 +92,16 @@ raft_index node_replay_goal(const struct apply *apply)
 {
     raft_index index = apply->replays->record.newest.index;
     return node_machine_status(apply)->hash_index < index ? index : 0;
+}
+
+void node_substitute_begin(struct apply *apply)
+{
+    apply->replays->checks_substitute = true;
+}
+
+raft_index node_substitute_goal(const struct apply *apply)
+{
+    return apply->replays->checks_substitute ? apply->replays->record.newest.index : 0;
 }
 
 raft_index node_replay_differs(const struct apply *apply)
@@ -149,7 +161,25 @@ static void replays_follow(struct apply *apply, const struct runner_status *stat
     raft_index index = r->record.newest.index;
     if (!status->started || status->hash_index < index || status->hash_index > status->applied_index) return;
 
-    if (index != 0 && status->replayed.index == index && runner_hashes_differ(&status->replayed, &r->record.newest)) {
+    const bool differs =
+        index != 0 && status->replayed.index == index && runner_hashes_differ(&status->replayed, &r->record.newest);
+
+    /* All members run the same substitute, so none could repair this replica. The record stays as it is, and the next
+     * start is compared with the first run too (D5). */
+    if (differs && r->checks_substitute) {
+        node_fail(apply, LOCKSTEP_EINVAL,
+                  "the substitute computes other replies or another state than the version that it replaces, at or "
+                  "before log entry %" PRIu64 "; nothing has changed, so start with a corrected substitute, or delete "
+                  "%s/hashes on every node to accept the new results",
+                  index, apply->options.data_directory);
+        return;
+    }
+
+    /* Commands and queries have waited for this comparison. */
+    if (r->checks_substitute) node_wake(apply, NODE_LOOP);
+    r->checks_substitute = false;
+
+    if (differs) {
         r->record.differs = index;
         r->record.abstains = index;
         r->alarm = index;

@@ -152,6 +152,11 @@ void node_evidence_copy_close(struct apply *apply, struct evidence_copy **place)
 /* --- replays.c: compares a state machine that applies the log again with the hashes that this node had before (D5). */
 /* The entry at which a replay is still to be compared with the first run; 0 = none. */
 raft_index node_replay_goal(const struct apply *apply);
+/* A substitute is about to replay the log, so the node exits unless the next comparison passes (D5). */
+void node_substitute_begin(struct apply *apply);
+/* The entry at which that comparison is still to be made; 0 = none. Meanwhile the state may be wrong, and must be neither
+ * served nor stored. */
+raft_index node_substitute_goal(const struct apply *apply);
 /* The entry at which a replay has differed; 0 = none has, or no member has another state any more. */
 raft_index node_replay_differs(const struct apply *apply);
 

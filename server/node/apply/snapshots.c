@@ -147,6 +147,7 @@ bool node_machine_may_snapshot(const struct apply *apply)
     const struct node_machine *m = apply->machine;
     if (!child_runs(m->child) || node_child_fails_snapshots(apply, m->child)) return false;
     if (node_state_differs(apply) || m->faults != 0 || apply->delays_flushes) return false;
+    if (node_substitute_goal(apply) != 0) return false;
 
     /* A snapshot between a command and its skip would contain the command's effect, or lack the skip (X6). */
     return !node_machine_change_is_pending(apply) && m->child->status.applied_index >= node_machine_change_index(apply);

@@ -169,9 +169,11 @@ void node_verification_step(struct apply *apply)
 
     enum verification_state elsewhere = verification_elsewhere(apply);
     bool is_urgent = apply->stopping || !node_machine_status(apply)->started;
+    const bool may_be_wrong = node_state_differs(apply) || node_substitute_goal(apply) != 0;
 
-    if (node_state_differs(apply) || node_machine_changes_reach_back(apply, index, index)) {
-        /* The state has turned out to be wrong (D2), or was rewritten by a later skip or upgrade (X6). */
+    if (may_be_wrong || node_machine_changes_reach_back(apply, index, index)) {
+        /* The state has turned out to be wrong (D2), is a substitute's that has not been compared yet (D5), or was
+         * rewritten by a later skip or upgrade (X6). */
         verification_set(apply, SNAPSHOT_REJECTED);
     } else if (node_snapshot_contradicts_log(apply)) {
         /* No claim of the state machine or of another member outweighs our own log (X1). */

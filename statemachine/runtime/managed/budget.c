@@ -14,6 +14,8 @@
  * that, and never miss a key that they know to exist. */
 static constexpr int64_t BUDGET_GRACE = 10000;
 
+static constexpr uint8_t ABANDONED_OVERDUE = 2; /* see `abandoned` in struct lockstep_host */
+
 static constexpr uint64_t PROGRESS_CHANGES_PER_PAIR = 8;
 
 static int64_t budget_of_definition(const struct lockstep_managed *definition)
@@ -54,7 +56,7 @@ void managed_budget_allow_progress(struct managed_call *call)
 void managed_allow(struct lockstep_state *state, uint64_t budget)
 {
     struct managed_call *call = &managed_of_state(state)->call;
-    if (call->failure != 0) return;
+    if (call->failure != 0 || state->must_return) return;
 
     managed_limit_cpu(call, 0);
 
@@ -86,11 +88,21 @@ static void managed_budget_report(const struct managed_call *call)
         host->report_budget(host->context, managed_budget_used(call), (uint64_t)call->budget);
 }
 
+/* A query that reads the state may just be long, so the CPU limit never ends its process. One that looks endless, and that
+ * nobody waits for, is asked to return. Its lookups stay true, because code in C may rely on them. */
+static void budget_note_query_access(struct managed_call *call)
+{
+    managed_limit_cpu(call, call->cpu_limit_ms);
+
+    const bool is_overdue = call->abandoned != nullptr && *call->abandoned >= ABANDONED_OVERDUE;
+    if (is_overdue && managed_budget_used(call) > (uint64_t)call->default_budget) call->interface.must_return = true;
+}
+
 bool managed_budget_overrun(struct managed_call *call)
 {
-    /* A query has nothing to spend, so each of its accesses comes here. They excuse it only while a client waits. */
+    /* A query has nothing to spend, so each of its accesses comes here. */
     if (call->budget == BUDGET_OF_QUERY) {
-        if (call->abandoned == nullptr || *call->abandoned == 0) managed_limit_cpu(call, call->cpu_limit_ms);
+        budget_note_query_access(call);
         return true;
     }
 

@@ -75,6 +75,7 @@ static int script_run(struct lockstep_state *state, const char *script)
         STEP("walk") while (lockstep_get(state, a, &held)) script_turns++;
         STEP("counts") while (lockstep_count(state, &(struct lockstep_range){0}) > 0) script_turns++;
         STEP("flood") for (; !state->must_return; script_turns++) lockstep_put(state, a, b);
+        STEP("told")(void) lockstep_printf(state, state->must_return ? "yes" : "no");
         STEP("fault") return lockstep_fault(state, a);
         STEP("starve") heap_countdown = (unsigned)number;
         STEP("client")(void) lockstep_printf(state, "%s at %d", state->command->client, (int)state->command->time_ns);

@@ -78,18 +78,47 @@ TEST(a_call_beyond_its_raised_budget_has_the_cpu_limit_again)
     ck_assert_uint_eq(machine.cpu_limit_ms, 2000);
 }
 
-static const volatile uint8_t *always_abandoned(void *context)
+static uint8_t abandoned; /* see struct lockstep_host */
+
+static const volatile uint8_t *abandoned_address(void *context)
 {
-    static const uint8_t yes = 1;
     (void)context;
-    return &yes;
+    return &abandoned;
 }
 
-TEST(the_accesses_of_an_abandoned_query_do_not_restart_its_cpu_time)
+static void abandon_queries(uint8_t how)
 {
-    machine.host.abandoned = always_abandoned;
-    asked("read 5 a", 0, "");
-    ck_assert_uint_eq(machine.cpu_restarts, 0);
+    machine.host.abandoned = abandoned_address;
+    abandoned = how;
+}
+
+TEST_LOOP(each_access_of_an_abandoned_query_restarts_its_cpu_time_and_finds_its_key, 1, 3)
+{
+    says("put a 1", 0, "");
+    abandon_queries((uint8_t)_i);
+    const uint64_t restarts = machine.cpu_restarts;
+
+    asked("read 200000 a, count", 0, "1");
+    ck_assert_uint_eq(machine.cpu_restarts - restarts, 200001);
+}
+
+TEST(an_abandoned_query_must_return_once_it_is_overdue_and_has_cost_a_budget)
+{
+    abandon_queries(1);
+    asked("read 200000 a, told", 0, "no");
+
+    abandon_queries(2);
+    asked("read 100000 a, told", 0, "no");
+    asked("read 100001 a, told", 0, "yes");
+    asked("allow 0, read 100001 a, told", 0, "no");
+    says("told", 0, "no");
+}
+
+TEST(the_unwinding_of_an_abandoned_query_is_not_reported_as_a_bug)
+{
+    abandon_queries(2);
+    ck_assert_int_eq(direct_ask(&machine, "read 100001 a, fault unwound"), LOCKSTEP_FAULTED);
+    ck_assert_str_eq(logged, "");
 }
 
 TEST(an_exception_beyond_the_budget_is_not_reported_as_a_bug)

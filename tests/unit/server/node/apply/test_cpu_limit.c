@@ -84,6 +84,33 @@ TEST_LOOP(replay_keeps_the_call_timeout, 0, 2)
     ck_assert(!is_halted(leader));
 }
 
+TEST(command_of_an_earlier_term_keeps_the_call_timeout_and_waits_for_the_operator)
+{
+    begin_with_limit(3);
+    fault_everywhere(apply_loops);
+    (void)propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, SECOND);
+    ck_assert_int_eq(cluster_transfer(cluster, leader, ""), 0);
+
+    cluster_run(cluster, 25 * SECOND);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(faults_of(i), 0);
+
+    cluster_run(cluster, 50 * SECOND);
+    const unsigned successor = leader_of(cluster);
+    expect_words(warnings_of(successor),
+                 "accepted the command; upgrade to a fixed state machine, or run `lockstep machine skip 2`");
+
+    /* Only now is there a member to bring back. */
+    cluster_pause(cluster, (successor + 1) % 3, true);
+    cluster_run(cluster, 4 * SECOND);
+    expect_words(warnings_of(successor), "; bring all members back, or upgrade");
+
+    cluster_pause(cluster, (successor + 1) % 3, false);
+    cluster_run(cluster, 2 * SECOND);
+    expect_done(skip(2, true));
+    expect_healthy(CLUSTER_V1);
+}
+
 TEST(replica_that_alone_reaches_the_limit_tries_again_without_it_and_needs_no_transfer)
 {
     begin_with_limit(3);
@@ -120,6 +147,34 @@ TEST(looping_query_fails_alone_unless_it_keeps_restarting_the_count)
     run_until(cluster_query_result(cluster, query)->done, 3 * SECOND);
     expect_words(cluster_reason(cluster), "query() reached its CPU limit of 2 s");
     expect_healthy(CLUSTER_V1);
+}
+
+/* Let time pass while the leader's query keeps accessing the state. Returns whether it has been told to unwind. */
+static bool query_is_overdue_after(unsigned seconds)
+{
+    for (unsigned second = 0; second < seconds; second++) {
+        cluster_run(cluster, SECOND);
+        board_of(leader)->cpu_restarts++;
+    }
+
+    for (unsigned tag = 0; tag < CHANNEL_TAGS_MAX; tag++)
+        if (board_of(leader)->abandoned[tag] == 2) return true;
+    return false;
+}
+
+TEST(query_is_told_when_it_has_outlived_its_client_by_the_limit)
+{
+    begin_with_limit(1);
+    fault_everywhere((struct cluster_fault){.call = CALL_QUERY, .how = CLUSTER_LOOPS, .times = 1});
+    uint32_t place = 0;
+    const uint32_t query =
+        cluster_query_with(cluster, leader, &(struct node_query){CLUSTER_FAULTY_QUERY, .ret_place = &place}, false);
+    ck_assert(!query_is_overdue_after(5));
+
+    ck_assert(!node_query_cancel(cluster_node(cluster, leader), place, query));
+    ck_assert(!query_is_overdue_after(1));
+    ck_assert(query_is_overdue_after(2));
+    ck_assert_uint_eq(faults_of(leader), 0);
 }
 
 /* _i: 0 = the looping command has lifted its limit; 1 = the previous one has */

@@ -2,6 +2,7 @@
 /* test_hang.c - whole simulated nodes with a machine that hangs. That machine runs in its own thread. */
 #include <string.h>
 
+#include "server/node/layers.h"
 #include "tests/unit/server/node/nodes.h"
 
 static unsigned count_applied(const struct cluster *cluster)
@@ -44,6 +45,26 @@ TEST(a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_stopped)
         ck_assert_uint_eq(count_applied(cluster), 1500);
         cluster_close(cluster);
     }
+}
+
+/* A slower member would otherwise reach its CPU limit. _i moves the command's end between the regular reports. */
+TEST_LOOP(members_learn_immediately_that_a_long_command_has_been_applied, 1, 4)
+{
+    struct cluster *cluster =
+        nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(0x4c), .cpu_limit_ms = {2000, 2000}});
+    const unsigned leader = leader_of(cluster);
+    cluster_run(cluster, 2 * SECOND);
+
+    cluster_machine_hang(cluster, leader, true);
+    const uint32_t command = cluster_propose(cluster, leader, false);
+    cluster_run(cluster, (uint64_t)_i * 400 * CLUSTER_MS);
+    cluster_machine_hang(cluster, leader, false);
+    cluster_run(cluster, 20 * CLUSTER_MS);
+
+    const struct log_point at = {commit_of(cluster, leader), cluster_proposal(cluster, command)->position};
+    const raft_member leader_id = cluster_node(cluster, leader)->identity.member_id;
+    ck_assert(node_member_has_passed(&cluster_node(cluster, (leader + 1) % 3)->apply, leader_id, at));
+    cluster_close(cluster);
 }
 
 TEST_LOOP(a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied_the_command, 1, 3)

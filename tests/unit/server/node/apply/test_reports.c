@@ -2,6 +2,7 @@
 /* test_reports.c - D1 to D8: members compare their hashes, and repair a replica that differs. The simulator checks
  * that equal replicas raise no alarm. */
 #include "server/node/layers.h"
+#include "storage/directory/record_file.h"
 #include "tests/unit/server/node/machines.h"
 
 static void expect_alarm_only(unsigned i, const char *words)
@@ -489,6 +490,71 @@ static void replay(unsigned i, bool restarts_node)
 static bool replay_alarm(unsigned i)
 {
     return strstr(warnings_of(i), "again, and got other answers or another state") != NULL;
+}
+
+/* Do the kernel's write-back of the file, because a node that fails here also loses its power. */
+static void hashes_write_back(unsigned i)
+{
+    const struct node_options *options = &cluster_node(cluster, i)->options;
+    const struct disk *disk = options->disk;
+    char path[STORAGE_PATH_BYTES_MAX];
+    struct disk_file *file = nullptr;
+
+    ck_assert_int_eq(storage_path(path, options->data_directory, "hashes"), 0);
+    ck_assert_int_eq(disk->open(disk->context, path, 0, &file), 0);
+    ck_assert_int_eq(disk->flush(file, true), 0);
+    ck_assert_int_eq(disk->flush_directory(disk->context, options->data_directory), 0);
+    disk->close(file);
+}
+
+static void expect_substitute_stopped(void)
+{
+    cluster_machine_configure(cluster, leader, CLUSTER_V1_MENDED, true);
+    start_node(leader);
+    run_until(!cluster_runs(cluster, leader), MINUTE);
+    expect_words(cluster_why(cluster), "the substitute computes other replies or another state");
+}
+
+/* A command hangs once, late in the replay, which leaves time for a snapshot.
+ * _i: 0 = the replies differ; 1 = the state does; 2 = it is on disk */
+TEST_LOOP(substitute_whose_replay_differs_ends_the_node_and_changes_nothing, 0, 3)
+{
+    begin_with((struct cluster_options){.nodes = 1, .memtable_bytes = _i == 2 ? 16 << 10 : 0});
+    fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .version = CLUSTER_V1});
+    outcome_of(propose_to(CLUSTER_CLOCK));
+    fill_log();
+    outcome_of(propose_to(CLUSTER_FAULTY));
+    cluster_run(cluster, 5 * SECOND);
+    hashes_write_back(leader);
+    cluster_kill(cluster, leader);
+
+    cluster_clock_set(cluster, 1, _i == 0);
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS, .times = 1});
+    expect_substitute_stopped();
+    expect_substitute_stopped();
+
+    /* The substitute has been corrected. */
+    cluster_clock_set(cluster, 0, _i == 0);
+    start_node(leader);
+    cluster_run(cluster, 2 * SECOND);
+    expect_healthy(CLUSTER_V1);
+    ck_assert(!replay_alarm(leader));
+}
+
+TEST(substitute_answers_nothing_before_its_replay_is_compared)
+{
+    begin_with((struct cluster_options){.nodes = 1, .command_ns = 500 * CLUSTER_MS});
+    answer_by_the_clock(false);
+    cluster_kill(cluster, leader);
+    cluster_machine_configure(cluster, leader, CLUSTER_V1_MENDED, true);
+    start_node(leader);
+    run_until(status_of(cluster, leader).runner.started, SECOND);
+
+    const uint32_t query = cluster_query_with(cluster, leader, &(struct node_query){.consistency = NODE_LOCAL}, false);
+    const uint32_t command = propose_to(0);
+    run_until(!cluster_runs(cluster, leader), MINUTE);
+    ck_assert_uint_eq(cluster_query_result(cluster, query)->iteration, 0);
+    ck_assert_int_ne(cluster_proposal(cluster, command)->state, PROPOSAL_APPLIED);
 }
 
 /* _i: 0 = the machines restart; 1 = the nodes restart; 2 = the machines restart, and only the state differs */
