@@ -17,6 +17,13 @@ int managed_fault(struct lockstep_state *state, struct lockstep_bytes why)
 {
     struct managed_call *call = (struct managed_call *)(void *)state;
     const struct lockstep_host *host = state->host;
+
+    /* Rust unwinds an abandoned query with a panic, which is no bug of the author. */
+    if (state->must_return && call->budget == BUDGET_OF_QUERY) {
+        managed_call_refuse(call, LOCKSTEP_GRPC_ABORTED, "nobody waits for this query");
+        return LOCKSTEP_GRPC_ABORTED;
+    }
+
     char text[FAULT_TEXT_BYTES];
     snprintf(text, sizeof text, "%.*s", (int)MIN(why.count, sizeof text), why.count > 0 ? (const char *)why.at : "");
 
@@ -24,9 +31,8 @@ int managed_fault(struct lockstep_state *state, struct lockstep_bytes why)
     const bool has_client = state->command != &call->no_command;
     managed_call_refuse(call, LOCKSTEP_FAULTED, "%s", has_client ? lockstep_fault_text(host, text) : text);
 
-    /* A call beyond its budget, or a query that is abandoned or interrupted (H9), may have failed only for that reason. */
-    if (call->failure < 0 || managed_budget_is_exceeded(call)) return LOCKSTEP_FAULTED;
-    if (state->must_return || lockstep_should_return(state)) return LOCKSTEP_FAULTED;
+    /* An interrupted query (H9), or a call beyond its budget, may only have failed because its loop has ended early. */
+    if (call->failure < 0 || managed_budget_is_exceeded(call) || lockstep_should_return(state)) return LOCKSTEP_FAULTED;
 
     if (has_client && LOCKSTEP_HAS(host, end_call)) host->end_call(host->context, LOCKSTEP_FAULTED, text, strlen(text));
     call->is_counted = true;

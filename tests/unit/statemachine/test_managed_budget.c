@@ -117,7 +117,7 @@ TEST(an_abandoned_query_must_return_once_it_is_overdue_and_has_cost_a_budget)
 TEST(the_unwinding_of_an_abandoned_query_is_not_reported_as_a_bug)
 {
     abandon_queries(2);
-    ck_assert_int_eq(direct_ask(&machine, "read 100001 a, fault unwound"), LOCKSTEP_FAULTED);
+    ck_assert_int_eq(direct_ask(&machine, "read 100001 a, fault unwound"), LOCKSTEP_GRPC_ABORTED);
     ck_assert_str_eq(logged, "");
 }
 
