@@ -167,7 +167,7 @@ static void replays_follow(struct apply *apply, const struct runner_status *stat
     /* All members run the same substitute, so none could repair this replica. The record stays as it is, and the next
      * start is compared with the first run too (D5). */
     if (differs && r->checks_substitute) {
-        node_fail(apply, LOCKSTEP_EINVAL,
+        node_fail(apply, LOCKSTEP_ECORRUPT,
                   "the substitute computes other replies or another state than the version that it replaces, at or "
                   "before log entry %" PRIu64 "; nothing has changed, so start with a corrected substitute, or delete "
                   "%s/hashes on every node to accept the new results",
