@@ -45,7 +45,7 @@ enum transport_message_type {
     MESSAGE_FETCH_REPLY = 8,
     MESSAGE_REPORT = 9,           /* the sender's state hashes and health */
     MESSAGE_FAULT = 10,           /* a query has faulted on the sender; for the operator's list */
-    MESSAGE_REHEARSAL_FAULT = 11, /* likewise for a command in its rehearsal; from format level 700 */
+    MESSAGE_REHEARSAL_FAULT = 11, /* likewise for a command in its rehearsal */
     MESSAGE_TYPES,                /* number of the types above, which are the types sent between nodes */
     /* Made by the transport, never sent: the peer closed the connection on which its messages came, or its process
      * died. All complete messages of that connection were handed out before. There is no MESSAGE_HANGUP if this node

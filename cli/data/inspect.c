@@ -43,7 +43,8 @@ static Output__Directory *output_directory(struct inspection *inspection, const 
                .last_term = v->last_term, .commit = v->commit, .log_bytes = v->table.entries_bytes,
                .tail_bytes = v->tail_bytes, .data_bytes = v->data_bytes, .journal_bytes = v->journal.bytes,
                .journal_from = v->table.checkpoint.seq, .journal_to = v->journal_end_seq,
-               .configuration = v->configuration.index, .diverged_at = offline_diverged_at(directory, v), .yielded = v->has_yielded);
+               .configuration = v->configuration.index, .diverged_at = offline_diverged_at(directory, v),
+               .yielded = v->has_yielded);
 
     if (v->has_identity) {
         ret->node = v->identity.name;

@@ -264,11 +264,7 @@ void machine_changes_check_majority(struct member *m)
     struct world *world = m->world;
     const struct node *node = m->host.node;
 
-    /* A build below this level cannot report that it will be repaired. */
-    constexpr uint32_t STAYS_STOPPED_FORMAT_LEVEL = 700;
-    const bool expects_repair =
-        !node->apply.stays_stopped && node->options.build.levels.max >= STAYS_STOPPED_FORMAT_LEVEL;
-    world->has_lost_vote |= node_state_differs(&node->apply) && !expects_repair;
+    world->has_lost_vote |= node_state_differs(&node->apply) && node->apply.stays_stopped;
 
     /* Without that vote, only the voters that have never diverged are sure to agree. */
     const bool have_most_diverged = (unsigned)__builtin_popcount(world->diverged) > world->plan.listed / 2;

@@ -171,7 +171,7 @@ struct stubs {
         uint64_t began_ns, date_ms;
         bool is_long;         /* the key's random part is as long as a generated one */
         bool is_surely_dated; /* the date counts for every copy */
-        bool is_remembered;   /* it has a date, and every copy is at format level 700 or later */
+        bool is_remembered;   /* it has a date, and every copy is at a level that shares its senders' keys */
         bool has_many_names;
         uint32_t attempts, denied_attempts; /* the latter were covered by a "not applied" */
         uint32_t possible;                  /* copies that were neither rejected nor denied */

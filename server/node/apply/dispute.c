@@ -26,8 +26,6 @@
  * which an upgrade needs, and sessions do not expire. */
 #include "server/node/apply/reports.h"
 
-constexpr uint32_t STAYS_STOPPED_FORMAT_LEVEL = 700; /* an older build does not report whether it will be repaired */
-
 /* --- whether the dispute is hopeless --- */
 
 /* What the voters have reported. In a joint configuration, old and new voters count alike. */
@@ -38,10 +36,10 @@ struct dispute_votes {
     const struct report *sides[RAFT_MEMBERS_MAX];
 };
 
-/* Whether a diverged replica will get another member's state. If its build cannot tell, no is the safe answer. */
+/* Whether a diverged replica will get another member's state. */
 static bool dispute_expects_repair(const struct report *diverged)
 {
-    return (diverged->flags & REPORT_STAYS_STOPPED) == 0 && diverged->format_level >= STAYS_STOPPED_FORMAT_LEVEL;
+    return (diverged->flags & REPORT_STAYS_STOPPED) == 0;
 }
 
 static struct dispute_votes dispute_collect_votes(const struct apply *apply)
@@ -111,8 +109,7 @@ static bool dispute_must_reject(const struct apply *apply)
     const bool has_runtime = node_record(apply)->active.runtime.format != 0 || apply->options.trusts_hash;
     if (!has_runtime) return false;
 
-    /* A replica that stays stopped is in no dispute itself. It judges that of the others, because a leader of 0.6 would
-     * keep waiting for its vote, but believes its verdict. */
+    /* A replica that stays stopped is in no dispute itself. It judges that of the others. */
     if (apply->stays_stopped) return !dispute_may_find_majority(apply);
 
     /* A replica that has just started has not been compared yet, so it believes the others until a majority shares its

@@ -22,7 +22,7 @@ enum report_flag {
     REPORT_NEW_BUILD = 256,      /* node_build_is_new() (U14) */
     REPORT_LED_SLOWLY = 512,     /* the member has recently handed leadership to a faster voter */
     REPORT_HAS_STALLED = 1024,   /* commands have waited in a write stall within the last minutes */
-    REPORT_STAYS_STOPPED = 2048, /* apply.stays_stopped (D9); a build below level 700 never sets this */
+    REPORT_STAYS_STOPPED = 2048, /* apply.stays_stopped (D9) */
 
     REPORT_NO_MAJORITY = 1 << 18,       /* the member is in a dispute that no majority can decide (D9) */
     REPORT_DIVERGED = 1 << 19,          /* node_state_differs() (D8) */

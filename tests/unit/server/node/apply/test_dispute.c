@@ -191,16 +191,16 @@ TEST(calls_resume_beside_a_stopped_voter_when_the_others_agree_again)
     ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
 }
 
-/* A full disk delays the repair. _i: 1 = the builds are of the previous release, which does not say if it will come. */
-TEST_LOOP(a_diverged_voter_counts_for_every_state_only_if_it_will_be_repaired, 0, 2)
+/* A full disk delays the repair. */
+TEST(a_diverged_voter_counts_for_every_state_if_it_will_be_repaired)
 {
-    begin_with((struct cluster_options){.trusts_hash = true, .format_level = _i == 1 ? 600 : 0});
+    begin_with((struct cluster_options){.trusts_hash = true});
     cluster_files_full(cluster, other, true);
     skew_other();
     ck_assert(status_of(cluster, other).state_differs && !rejects(leader));
 
     begin_dispute();
-    ck_assert_int_eq(rejects(leader), _i == 1);
+    ck_assert(!rejects(leader));
 }
 
 TEST(calls_resume_when_a_majority_agrees)
