@@ -305,6 +305,9 @@ class LosingASite(SitesCase):
         self.assertNotEqual(self.cluster_id(FIRST_SITE), new_id)
         self.assertIn(new_id, self.ask(SECOND_SITE, "status --wide"))
         self.assertEqual([self.http_status(node, new_id) for node in ("n1", "n5")], ["503", "200"])
+        both_sites = endpoints(FIRST_SITE + SECOND_SITE)
+        self.admin.run(f"LOCKSTEP_CLUSTER_ID={new_id} lockstep propose put required x --to {both_sites} --timeout 5m")
+        self.assertEqual(int(self.ask(SECOND_SITE, "query count required")), 1)
         self.assertEqual(int(self.ask(SECOND_SITE, "query count stray")), 0)
         until(lambda: "status code: 403" in self.backup1.journal(), TIMEOUT_SECONDS, self.backup1.journal)
 
