@@ -74,8 +74,8 @@ static void member_change_ended(void *context, const struct lockstep_result *res
     if (text[0] != 0 && strcmp(run->change.old_name, run->change.name) == 0) {
         run->exit_code =
             cli_fail(run->cli, EXIT_UNKNOWN, name,
-                     "if its id in 'lockstep member list' is the old one, empty its data directory and try again",
-                     "%s runs with a member's data, and may not have been replaced", run->change.name);
+                     "if you have replaced it before, that has completed; 'lockstep status' shows its health",
+                     "%s is a running member, so nothing was changed", run->change.name);
         return;
     }
 

@@ -73,10 +73,10 @@ class GrowAndShrink(Members):
 class Replace(Members):
     def test_a_lost_node_is_replaced_by_one_of_another_name(self):
         cluster = self.cluster(nodes=3)
-        lost = cluster.followers(cluster.start_steady())[0]  # a leader refuses its own replacement for another reason
+        lost = cluster.followers(cluster.start_steady())[0]
         code, _, errors = cluster.member("replace", lost.name)  # the node still runs with the old directory
         self.assertEqual(code, 5, errors)
-        self.assertIn("give it an empty directory", errors)
+        self.assertIn("Only a node that has lost its data", errors)
         lost.kill()
         cluster.nodes.remove(lost)
         other = self.newcomer(cluster, "n9")
@@ -86,6 +86,22 @@ class Replace(Members):
         cluster.nodes.append(other)
         cluster.wait_equal()
         self.wait_voters(cluster)
+
+    def test_a_repeated_replacement_does_not_advise_emptying_the_new_member(self):
+        cluster = self.cluster(nodes=3)
+        node = cluster.followers(cluster.start_steady())[0]
+        node.kill()
+        shutil.rmtree(node.data)
+        node.start()
+        node.status_now()
+        cluster.change("replace", node.name)
+
+        for leader in (cluster.leader(), node):
+            cluster.hand_over(leader)
+            code, _, errors = cluster.member("replace", node.name)
+            self.assertEqual(code, 5, errors)
+            self.assertIn("if you have replaced it before, that has completed", errors)
+            self.assertNotRegex(errors, "empty|transfer")
 
     def test_the_removal_of_the_old_member_does_not_complete_its_replacement(self):
         cluster = self.cluster(nodes=2)

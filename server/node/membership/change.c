@@ -362,6 +362,17 @@ static void begin_dial(struct membership *membership)
     change_step_to(membership, CHANGE_DIAL);
 }
 
+/* Rejects the replacement of a member by itself. Nothing tells a node that was never emptied from a healthy
+ * replacement, so this is neither a success nor a reason to delete data. */
+static void change_reject_running_member(struct membership *membership, const char *name, raft_member id)
+{
+    change_end(membership, LOCKSTEP_EINVAL,
+               "%s is a running member (id %016" PRIx64
+               "), so nothing was changed; if you have replaced it before, that "
+               "has completed. Only a node that has lost its data needs a replacement",
+               name, id);
+}
+
 /* The node that was to be added already belongs to this cluster, or once did. Ends the change accordingly. */
 static void dial_found_member(struct membership *membership, raft_member id)
 {
@@ -369,16 +380,18 @@ static void dial_found_member(struct membership *membership, raft_member id)
     const struct configuration *now = &node_configuration_latest(&membership->replication)->configuration;
     c->id = id;
 
-    /* If the new node has the old node's name, the old id may already be the replacement's: the request was repeated,
-     * which is not an error. If the names differ, the new node runs with the old node's directory. */
-    bool is_old = id == c->old_id && strcmp(c->request.old_name, c->request.name) != 0;
-    if (is_old)
+    /* If the new node has the old node's name, the old id may already be the replacement's, because the request was
+     * repeated. If the names differ, the new node runs with the old node's directory. */
+    const bool is_old = id == c->old_id;
+    if (is_old && strcmp(c->request.old_name, c->request.name) == 0)
+        change_conclude(membership, "it is already a member");
+    else if (is_old && strcmp(name_of(membership, id), c->request.name) == 0)
+        change_reject_running_member(membership, c->request.name, id);
+    else if (is_old)
         change_end(membership, LOCKSTEP_EINVAL,
                    "%s still runs with its old data (member id %016" PRIx64
                    "), nothing was changed; to replace it, stop it, give it an empty directory, start it and retry",
                    c->request.name, id);
-    else if (id == c->old_id)
-        change_conclude(membership, "it is already a member");
     else if (configuration_find(now, id) != NULL)
         change_end(membership, LOCKSTEP_EINVAL, "the node at %s is already the member %s", c->request.peer,
                    name_of(membership, id));
@@ -852,7 +865,14 @@ static void begin_replace(struct membership *membership)
         return;
     }
 
-    if (old->id == membership->identity.member_id && old->role != CONFIGURATION_LEAVING) {
+    const bool is_leader = old->id == membership->identity.member_id && old->role != CONFIGURATION_LEAVING;
+    const bool keeps_address = c->request.peer[0] == 0 || strcmp(c->request.peer, old->peer) == 0;
+    if (is_leader && keeps_address && strcmp(old->name, c->request.name) == 0) {
+        change_reject_running_member(membership, old->name, old->id);
+        return;
+    }
+
+    if (is_leader) {
         change_end(membership, LOCKSTEP_EINVAL,
                    "%s is the current leader; transfer leadership first: lockstep leader transfer", old->name);
         return;

@@ -250,8 +250,7 @@ TEST(node_that_runs_with_the_directory_that_is_to_go_is_not_replaced)
     snprintf(replace.old_name, sizeof replace.old_name, "%016" PRIx64, id);
     int number = cluster_change(cluster, leader, &replace);
     ck_assert_int_eq(cluster_change_wait(cluster, number, 20 * SECOND), LOCKSTEP_EINVAL);
-    ck_assert_msg(strstr(why_of(cluster, number), "still runs with its old data") != NULL, "%s",
-                  why_of(cluster, number));
+    ck_assert_msg(strstr(why_of(cluster, number), "is a running member") != NULL, "%s", why_of(cluster, number));
     ck_assert_uint_eq(role_of(cluster, still), CONFIGURATION_VOTER);
     cluster_crash(cluster, still);
     cluster_wipe(cluster, still);
