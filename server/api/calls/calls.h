@@ -408,6 +408,7 @@ const char *call_unserved_text(const struct api *api, struct slice path);
 /* The message for a rejection by admission control, unless commands have met an obstacle. */
 #define CALL_OVERLOADED "the cluster is overloaded, and cannot apply the command in time; back off and try again"
 
+extern const struct grpc_pair call_retry_unread; /* the response does not fit until the client has read earlier ones */
 /* The message for LOCKSTEP_EREPLIED. */
 #define CALL_REPLY_EVICTED "the command was applied, once; its reply is no longer kept, or belongs to another client"
 

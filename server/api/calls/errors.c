@@ -365,6 +365,7 @@ void call_fail_quota_of(struct call *call, const struct quota *quota, enum quota
 
 const struct grpc_pair call_not_appended = {{"lockstep-outcome", 16}, {"not-appended", 12}};
 const struct grpc_pair call_repeated = {{"lockstep-repeated", 17}, {"yes", 3}};
+const struct grpc_pair call_retry_unread = {{"lockstep-retry-after-ms", 23}, {"100", 3}};
 
 void call_fail_key(struct call *call)
 {

@@ -3,7 +3,8 @@
  *
  * Each item of the request becomes an ordinary call, with its own deadline, permission check, quota and turn. This file
  * is only the carrier of those calls. The results of one loop iteration share a response, so a slow call delays no
- * other.
+ * other. Responses wait in the client's memory, like those of calls that are alone. A response that does not fit there
+ * fails only its own call.
  *
  * A call can end inside the node's callback, or while the timing wheel is being walked. It therefore only queues its
  * batch, and call_batches_serve() sends the results and ends the batch. */
@@ -15,7 +16,9 @@
 
 enum {
     CALL_BATCH_CALLS_MAX = 256,
-    CALL_BATCH_RESPONSE_BYTES_MAX = 256 << 10, /* a single result may be larger */
+    /* A single result may be larger. Shared responses are small blocks, for which the pool has a reserve. */
+    CALL_BATCH_RESPONSE_BYTES_MAX = 30 << 10,
+    CALL_BATCH_SHORT_BYTES_MAX = 256, /* leaving out such a response would save no memory */
 };
 
 struct call_batch {
@@ -36,8 +39,30 @@ static void call_batch_send_results(struct call *carrier)
     struct call_batch *batch = carrier->call_batch;
     if (batch->results_bytes == 0) return;
 
-    if (!call_reply(carrier, slice_of_bytes(batch->results, batch->results_bytes))) batch->has_lost_result = true;
+    struct grpc_outbox outbox = {};
+    uint8_t *to;
+    if (grpc_outbox_claim(&outbox, &carrier->connection->budget, batch->results_bytes, &to) == 0) {
+        memcpy(to, batch->results, batch->results_bytes);
+        grpc_outbox_commit(&outbox, batch->results_bytes);
+        call_send(carrier, &outbox);
+    } else {
+        batch->has_lost_result = true;
+    }
     batch->results_bytes = 0;
+}
+
+/* Send a large result in a response of its own, so that a lack of memory for it affects no other result. Returns false
+ * if out of memory. */
+static bool call_batch_send_alone(struct call *carrier, const struct pb_batch_response *item, size_t item_bytes)
+{
+    struct grpc_outbox outbox = {};
+    uint8_t *to;
+    if (grpc_outbox_claim(&outbox, &carrier->connection->budget, item_bytes, &to) != 0) return false;
+
+    (void)pb_write(to, item);
+    grpc_outbox_commit(&outbox, item_bytes);
+    call_send(carrier, &outbox);
+    return true;
 }
 
 /* Append a result to the next response. Returns false if out of memory. */
@@ -47,11 +72,12 @@ static bool call_batch_add_result(struct call *carrier, const struct pb_batch_re
     const struct pb_batch_response item = {PB_ITEMS(result, 1)};
     const size_t item_bytes = pb_bytes(&item);
     if (batch->results_bytes + item_bytes > CALL_BATCH_RESPONSE_BYTES_MAX) call_batch_send_results(carrier);
+    if (item_bytes > CALL_BATCH_RESPONSE_BYTES_MAX) return call_batch_send_alone(carrier, &item, item_bytes);
 
     const size_t needed = batch->results_bytes + item_bytes;
     if (needed > batch->results_capacity) {
         const size_t capacity = needed + batch->results_bytes;
-        uint8_t *results = pool_resize(&carrier->connection->answers, batch->results, capacity);
+        uint8_t *results = pool_resize(&carrier->connection->budget, batch->results, capacity);
         if (results == NULL) return false;
         batch->results = results;
         batch->results_capacity = capacity;
@@ -69,18 +95,21 @@ static bool call_batch_add_response(struct call *carrier, struct pb_batch_result
     const size_t bytes = response->bytes;
     lk_assert(bytes >= GRPC_PREFIX_BYTES);
 
+    /* Leave the last part of the client's memory to the statuses of the other calls. */
+    if (bytes > CALL_BATCH_SHORT_BYTES_MAX && !connection_has_memory(carrier->connection, bytes)) return false;
+
     /* Only a response that was made in several chunks needs a copy. */
     struct slice message = grpc_outbox_peek(response);
     uint8_t *copy = NULL;
     if (message.size < bytes) {
-        copy = pool_take(&carrier->connection->answers, bytes);
+        copy = pool_take(&carrier->connection->budget, bytes);
         if (copy == NULL) return false;
         message = slice_of_bytes(copy, grpc_outbox_read(response, copy, bytes));
     }
 
     result.response = slice_of_bytes(message.data + GRPC_PREFIX_BYTES, bytes - GRPC_PREFIX_BYTES);
     const bool is_added = call_batch_add_result(carrier, &result);
-    pool_give(&carrier->connection->answers, copy);
+    pool_give(&carrier->connection->budget, copy);
     return is_added;
 }
 
@@ -101,7 +130,7 @@ static void batched_call_finish(const struct call *call, enum grpc_status status
 {
     struct call *carrier = call->batched->carrier;
     struct call_batch *batch = carrier->call_batch;
-    struct pb_trailer trailers[GRPC_TRAILERS_MAX + 1];
+    struct pb_trailer trailers[GRPC_TRAILERS_MAX + 2]; /* and the cluster id, and the time to retry */
     size_t count = 0;
 
     for (; count < pair_count; count++) trailers[count] = (struct pb_trailer){pairs[count].name, pairs[count].value};
@@ -114,9 +143,21 @@ static void batched_call_finish(const struct call *call, enum grpc_status status
                                            .status = (int32_t)status,
                                            .message = slice_of(message),
                                            .trailers = PB_ITEMS(trailers, count)};
-    const bool is_added = status == GRPC_OK && batch->response.bytes > 0 ? call_batch_add_response(carrier, result)
-                                                                         : call_batch_add_result(carrier, &result);
+    const bool has_response = status == GRPC_OK && batch->response.bytes > 0;
+    bool is_added = has_response ? call_batch_add_response(carrier, result) : call_batch_add_result(carrier, &result);
     grpc_outbox_close(&batch->response);
+
+    /* Only this call goes without its response. With an idempotency key, a retry gets it. */
+    if (has_response && !is_added) {
+        if (call->key.seq != 0)
+            trailers[count++] = (struct pb_trailer){call_retry_unread.name, call_retry_unread.value};
+        const struct pb_batch_result bare = {
+            .number = result.number,
+            .status = GRPC_RESOURCE_EXHAUSTED,
+            .message = slice_of("the call has run, but too many responses wait for this client; read them"),
+            .trailers = PB_ITEMS(trailers, count)};
+        is_added = call_batch_add_result(carrier, &bare);
+    }
 
     batch->has_lost_result |= !is_added;
     batch->results_left--;
@@ -229,7 +270,7 @@ static void call_batch_end(struct call *carrier)
     for (uint32_t i = 0; i < batch->item_count; i++)
         if (batch->items[i].call != NULL) call_cancel(batch->items[i].call);
 
-    pool_give(&carrier->connection->answers, batch->results);
+    pool_give(&carrier->connection->budget, batch->results);
     pool_give(&carrier->connection->budget, batch->items);
 }
 

@@ -92,11 +92,10 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
  * RESOURCE_EXHAUSTED as "request too large". */
 static void call_finish_put(struct call *call, int rc, const char *if_unread)
 {
-    static const struct grpc_pair retry = {{"lockstep-retry-after-ms", 23}, {"100", 3}};
     if (rc == 0)
         call_finish(call, GRPC_OK, "");
     else
-        call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, if_unread, &retry, 1);
+        call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, if_unread, &call_retry_unread, 1);
 }
 
 /* Over HTTP, the body of a rejection is the state machine's reply. Without that reply, the body says what happened. */

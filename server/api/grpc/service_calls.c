@@ -584,8 +584,10 @@ static void service_call_applied(struct call *call, const struct reply *outcome)
     } else if (outcome->code != 0) {
         service_call_refuse(call, outcome->code, (struct lockstep_bytes){outcome->body, outcome->body_bytes});
     } else if (grpc_outbox_claim(&service_call->responses, &call->connection->budget, outcome->body_bytes, &to) != 0) {
+        /* With an idempotency key, a retry gets the response, or at least learns that the command was applied. */
         service_call_conclude(call, GRPC_RESOURCE_EXHAUSTED,
-                              "applied, but too many responses wait for this client; read them", NULL, 0);
+                              "applied, but too many responses wait for this client; read them", &call_retry_unread,
+                              call->key.seq != 0 ? 1 : 0);
     } else {
         if (outcome->body_bytes > 0) memcpy(to, outcome->body, outcome->body_bytes);
         grpc_outbox_commit(&service_call->responses, outcome->body_bytes);

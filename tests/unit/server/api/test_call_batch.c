@@ -223,6 +223,63 @@ TEST(a_client_that_does_not_read_gets_no_more_replies_than_without_a_batch)
     ck_assert(has_trailer(result_of(COUNT - 1), "lockstep-retry-after-ms", NULL));
 }
 
+/* The node answers all commands before the client can read anything. */
+static const struct client_call *send_commands_with_large_replies(uint32_t count)
+{
+    static const uint8_t reply[1000000];
+    static char keys[256][8];
+    static struct pb_batch_call calls[256];
+    for (uint32_t i = 0; i < count; i++) {
+        snprintf(keys[i], sizeof keys[i], "%u", i);
+        calls[i] = (struct pb_batch_call){
+            .method = slice_of(COUNTER "Add"), .request = XX, .idempotency_key = slice_of(keys[i])};
+    }
+
+    const struct client_call *batch = send_batch(calls, count, 0);
+    for (uint32_t i = 0; i < count; i++)
+        fake_reply(&rig.node, (struct reply){.position = i + 1, .body = reply, .body_bytes = sizeof reply});
+    RIG_IDLE_UNTIL(&rig, batch->ends == 1);
+    return batch;
+}
+
+TEST(batched_responses_may_use_as_much_memory_as_those_of_lone_calls)
+{
+    constexpr uint32_t count = API_CONN_ANSWER_BYTES_MAX / 1000000 + 10;
+    const struct client_call *batch = send_commands_with_large_replies(count);
+
+    ck_assert_int_eq(batch->status, GRPC_OK);
+    ck_assert_uint_eq(batch->long_messages, count);
+}
+
+TEST(a_response_without_memory_costs_no_call_its_outcome)
+{
+    send_batch(nullptr, 0, 0); /* the connection now has its client's quota */
+    LIST_FIRST(&rig.api->connections)->quota->memory.bytes_max = 8 << 20;
+    const struct client_call *batch = send_commands_with_large_replies(16);
+    ck_assert_int_eq(batch->status, GRPC_OK);
+
+    const struct pb_batch_result last = result_of(15);
+    ck_assert_int_eq(last.status, GRPC_RESOURCE_EXHAUSTED);
+    ck_assert(has_trailer(last, "lockstep-position", "16") && has_trailer(last, "lockstep-retry-after-ms", nullptr));
+    ck_assert(!has_trailer(last, "lockstep-outcome", nullptr));
+}
+
+TEST(a_lone_command_without_memory_for_its_response_may_be_retried_only_with_a_key)
+{
+    static const uint8_t reply[2 << 20];
+    const struct client_call *keyed = rig_request(client, 0, COUNTER "Add", XX, 0, METADATA("idempotency-key", "k"));
+    const struct client_call *plain = rig_request(client, 1, COUNTER "Add", XX, 0, nullptr);
+    rig_settle(&rig);
+
+    struct pool *memory = &LIST_FIRST(&rig.api->connections)->quota->memory;
+    memory->bytes_max = memory->bytes + sizeof reply / 2;
+    for (int i = 0; i < 2; i++) fake_reply(&rig.node, (struct reply){.body = reply, .body_bytes = sizeof reply});
+    rig_settle(&rig);
+
+    ck_assert(keyed->status == GRPC_RESOURCE_EXHAUSTED && keyed->retry_after[0] != 0 && keyed->outcome[0] == 0);
+    ck_assert(plain->status == GRPC_RESOURCE_EXHAUSTED && plain->retry_after[0] == 0);
+}
+
 TEST_LOOP(a_batch_has_1_to_256_calls, 0, 2)
 {
     static const struct pb_batch_call calls[257];
