@@ -64,7 +64,7 @@ static int key_retention_apply_to_shards(const struct cli *given, const struct s
     for (uint32_t shard = 1; shard <= map->last; shard++) {
         if (!shard_map_has(map, shard)) continue;
 
-        cli.to = map->shards[shard].endpoints;
+        cli_redirect(&cli, map->shards[shard].endpoints, map->shards[shard].cluster_id);
         const int code = key_retention_apply(&cli, shard, retention_s);
         if (code == EXIT_OK) continue;
 

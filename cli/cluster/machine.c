@@ -472,7 +472,7 @@ static int upgrade_shards(struct action *a, const struct shard_map *map)
         const struct shard *shard = &map->shards[a->shard];
         if (!shard_map_has(map, a->shard)) continue;
 
-        cli.to = shard->endpoints;
+        cli_redirect(&cli, shard->endpoints, shard->cluster_id);
         a->request.dry_run = step < map->last;
         a->request.confirmed = a->may_have_changed = false;
 
@@ -513,7 +513,7 @@ static int upgrade_await_shards(struct action *a, const struct shard_map *map)
         a->shard = step % map->last + 1;
         if (!shard_map_has(map, a->shard)) continue;
 
-        cli.to = map->shards[a->shard].endpoints;
+        cli_redirect(&cli, map->shards[a->shard].endpoints, map->shards[a->shard].cluster_id);
         code = action_connect_as_user(a);
         if (code == EXIT_OK) code = upgrade_await(a);
         if (code != EXIT_OK) fprintf(stderr, "  this concerns shard %" PRIu32 "; all shards had switched\n", a->shard);

@@ -202,14 +202,14 @@ static int member_check_replacement(const struct member_run *run, struct lockste
 
 /* Replace `status` with that of a member that knows the leader, if there is one. The user may have addressed the
  * joining node, which knows no leader yet. */
-static void member_find_leader(struct lockstep_status *status)
+static void member_find_leader(const struct cli *cli, struct lockstep_status *status)
 {
     static struct lockstep_status other;
     struct lockstep_result result;
 
     for (uint32_t i = 0; i < status->member_count && status->leader_client[0] == 0; i++) {
         struct lockstep_client *client;
-        if (cli_open_client(status->members[i].client, PROGRESS_POLL_MS, &client, NULL, 0) != 0) continue;
+        if (cli_open_members(cli, status->members[i].client, PROGRESS_POLL_MS, &client, NULL, 0) != 0) continue;
 
         if (lockstep_status_wait(client, PROGRESS_POLL_MS, &result, &other) == 0 && other.leader_client[0] != 0)
             *status = other;
@@ -231,12 +231,12 @@ static int member_run(struct member_run *run)
 
     /* Record the membership before the change, so that the result of a retried request can be interpreted. */
     if (lockstep_status_wait(client, MEMBER_STATUS_MS, &result, &status) == 0) {
-        if (status.cluster_id == 0) member_find_leader(&status);
+        if (status.cluster_id == 0) member_find_leader(cli, &status);
         for (uint32_t i = 0; i < status.member_count; i++)
             if (strcmp(status.members[i].name, run->change.name) == 0) run->was_there = true;
         run->replaces_learner = member_is_learner(&status, cli->words[0]);
         if (status.leader_client[0] != 0 &&
-            cli_open_client(status.leader_client, PROGRESS_POLL_MS * 3, &watch, NULL, 0) != 0)
+            cli_open_members(cli, status.leader_client, PROGRESS_POLL_MS * 3, &watch, NULL, 0) != 0)
             watch = NULL; /* continue without progress reports */
     }
 

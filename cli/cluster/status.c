@@ -55,7 +55,7 @@ static Lockstep__V1__OverviewResponse *status_prefer_member(const struct cli *cl
 
         struct lockstep_client *client;
         struct admin_failure failure;
-        if (listed.size == 0 || cli_open_client(endpoint, cli->timeout_ms, &client, NULL, 0) != 0) continue;
+        if (listed.size == 0 || cli_open_members(cli, endpoint, cli->timeout_ms, &client, NULL, 0) != 0) continue;
         Lockstep__V1__OverviewResponse *other = status_ask(cli, client, &failure);
         lockstep_client_close(client);
 
@@ -350,10 +350,13 @@ static Lockstep__V1__OverviewResponse *status_ask_shard(const struct cli *cli, c
 {
     struct lockstep_client *client;
     struct admin_failure failure;
-    if (cli_open_client(shard->endpoints, cli->timeout_ms, &client, why, capacity) != 0) return NULL;
+    struct cli at_shard = *cli;
+    cli_redirect(&at_shard, shard->endpoints, 0);
+
+    if (cli_open_members(&at_shard, shard->endpoints, cli->timeout_ms, &client, why, capacity) != 0) return NULL;
     Lockstep__V1__OverviewResponse *overview = status_ask(cli, client, &failure);
     lockstep_client_close(client);
-    overview = status_prefer_member(cli, shard->endpoints, overview);
+    overview = status_prefer_member(&at_shard, shard->endpoints, overview);
 
     const Lockstep__V1__Application *application = overview != NULL ? overview->application : NULL;
     if (application != NULL && application->shard != NULL && application->shard->number == shard->number)

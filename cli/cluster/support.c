@@ -58,7 +58,8 @@ static void bundle_ask_member(const struct cli *cli, const char *cluster, const 
 {
     struct lockstep_client *client;
     node->name = member->name;
-    if (cli_open_client(member->client, cli->timeout_ms, &client, node->failure.text, sizeof node->failure.text) == 0)
+    if (cli_open_members(cli, member->client, cli->timeout_ms, &client, node->failure.text,
+                         sizeof node->failure.text) == 0)
         bundle_ask(cli, client, node);
 
     /* Another node may now be listening at the member's address. Do not store its files under this member's name. */

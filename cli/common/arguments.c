@@ -319,6 +319,8 @@ const struct cli_tls_flag cli_tls_flags[] = {
 int cli_fail_open(const struct cli *cli, int error, const char *why)
 {
     const char *flag = cli->command->reads_from ? "--from" : "--to";
+    if (error == LOCKSTEP_EINVAL && client_required_cluster(nullptr, &(uint64_t){0}, nullptr, 0) != 0)
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", why);
     if (error == LOCKSTEP_EINVAL)
         return cli_fail(cli, EXIT_USAGE, cli->to != NULL ? flag : "LOCKSTEP_ENDPOINTS", "", "%s", why);
     if (error == LOCKSTEP_EHANDSHAKE) return cli_fail(cli, EXIT_USAGE, "TLS", "", "%s", why);
@@ -350,6 +352,35 @@ int cli_open_client(const char *endpoints, uint32_t deadline_ms, struct lockstep
     return cli_open_with_options(&options, ret, why, why_capacity);
 }
 
+void cli_redirect(struct cli *cli, const char *endpoints, uint64_t cluster_id)
+{
+    cli->to = endpoints;
+    cli->is_redirected = true;
+    cli->redirected_id = cluster_id;
+}
+
+/* Open a client that requires the id of the cluster or shard that `cli` addresses, if the user requires any. */
+static int cli_open_addressed(const struct cli *cli, struct lockstep_client_options options,
+                              struct lockstep_client **ret, char *why, size_t why_capacity)
+{
+    uint64_t required_id = 0;
+    int rc = client_required_cluster(nullptr, &required_id, why, why_capacity);
+    if (rc != 0) return rc;
+
+    if (cli->is_redirected) options.cluster_id = "";
+    rc = cli_open_with_options(&options, ret, why, why_capacity);
+    if (rc == 0 && required_id != 0 && cli->redirected_id != 0) client_expect_shard(*ret, cli->redirected_id);
+    return rc;
+}
+
+int cli_open_members(const struct cli *cli, const char *endpoints, uint32_t deadline_ms, struct lockstep_client **ret,
+                     char *why, size_t why_capacity)
+{
+    const struct lockstep_client_options options = {
+        .size = sizeof options, .endpoints = endpoints, .deadline_ms = deadline_ms};
+    return cli_open_addressed(cli, options, ret, why, why_capacity);
+}
+
 int cli_connect(const struct cli *cli, struct lockstep_client **ret)
 {
     struct lockstep_client_options options = {.size = sizeof options,
@@ -359,7 +390,7 @@ int cli_connect(const struct cli *cli, struct lockstep_client **ret)
                                               .reply_deadline_ms = cli->timeout_ms == 0 ? CLI_REPLY_TIMEOUT_MS : 0};
 
     char why[1024];
-    int rc = cli_open_with_options(&options, ret, why, sizeof why);
+    int rc = cli_open_addressed(cli, options, ret, why, sizeof why);
     return rc == 0 ? EXIT_OK : cli_fail_open(cli, rc, why);
 }
 

@@ -48,6 +48,8 @@ struct cli {
     bool terminal;                     /* standard output is a terminal */
     const char *to;                    /* NULL = not given */
     uint32_t shard;                    /* --shard, whose endpoints are in `to` when the command runs; 0 = not given */
+    bool is_redirected;                /* cli_redirect() has replaced `to` */
+    uint64_t redirected_id;            /* the cluster id that it was given */
     uint32_t timeout_ms;               /* 0 = not given */
     const char *key;                   /* --idempotency-key, once cli_key() has read it; NULL = not given */
     bool no_session;                   /* the client opens no session and never repeats a command */
@@ -242,9 +244,16 @@ extern const struct cli_tls_flag {
 int cli_fail_open(const struct cli *cli, int error, const char *why);
 /* Return whether waiting is pointless, because no endpoint is usable or a permission is missing. */
 bool cli_error_is_permanent(int error);
-/* Open a client with default options. A `deadline_ms` of 0 selects the library's default. */
+/* Open a client with default options, which include $LOCKSTEP_CLUSTER_ID. A `deadline_ms` of 0 selects the library's
+ * default. */
 int cli_open_client(const char *endpoints, uint32_t deadline_ms, struct lockstep_client **ret, char *why,
                     size_t why_capacity);
+/* Address another shard or cluster instead of the one in --to. $LOCKSTEP_CLUSTER_ID names the latter, so if it is set,
+ * `cluster_id` is required in its place; 0 = the id is not known. */
+void cli_redirect(struct cli *cli, const char *endpoints, uint64_t cluster_id);
+/* Like cli_open_client(), for members of the cluster or shard that `cli` addresses. */
+int cli_open_members(const struct cli *cli, const char *endpoints, uint32_t deadline_ms, struct lockstep_client **ret,
+                     char *why, size_t why_capacity);
 /* Open a client for the endpoints in --to. Returns EXIT_OK, or the exit code after printing the error. */
 int cli_connect(const struct cli *cli, struct lockstep_client **ret);
 /* Poll the client until all operations complete. If that takes over 900 ms, print the reason once to standard error,

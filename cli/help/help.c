@@ -110,7 +110,8 @@ const struct cli_flag *help_flags(const struct command *command)
     static char timeout[128];
     const struct cli_flag talking[] = {
         {command->reads_from ? "from" : "to", "HOST:PORT,...",
-         "cluster endpoints; default: LOCKSTEP_ENDPOINTS, or 127.0.0.1:7401"},
+         "cluster endpoints; default: LOCKSTEP_ENDPOINTS, or 127.0.0.1:7401. Set LOCKSTEP_CLUSTER_ID to accept only "
+         "one cluster"},
         {"timeout", "TIME", timeout},
         {"ca", "FILE", "connect with TLS, and trust this CA; default: LOCKSTEP_CA"},
         {"certificate", "FILE", "this client's certificate; default: LOCKSTEP_CERTIFICATE"},

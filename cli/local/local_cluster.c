@@ -104,11 +104,11 @@ static int cluster_certify(const struct local_cluster *cluster, const char *name
     return rc;
 }
 
-/* Point the TLS environment variables at this cluster, or clear them: inherited values may be for another cluster. */
+/* Point the clients' environment variables at this cluster, or clear them: inherited values may be for another one. */
 static int cluster_set_variables(const struct local_cluster *cluster, char why[CLUSTER_WHY_BYTES_MAX])
 {
     char directory[PATH_MAX], path[PATH_MAX + 32];
-    bool good = realpath(cluster->directory, directory) != NULL;
+    bool good = realpath(cluster->directory, directory) != NULL && unsetenv("LOCKSTEP_CLUSTER_ID") == 0;
     for (const struct cli_tls_flag *flag = cli_tls_flags; good && flag < cli_tls_flags + CLI_TLS_FLAGS; flag++) {
         bool is_set = cluster->tls && flag->local_file != NULL;
         if (is_set) snprintf(path, sizeof path, "%s/tls/%s", directory, flag->local_file);

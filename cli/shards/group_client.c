@@ -40,8 +40,12 @@ struct lockstep_client *group_client_link(struct group_client *client, const cha
         return NULL;
     }
 
+    /* Any endpoints but the user's may be those of another shard, whose id the caller finds in the answers. */
+    struct cli at_endpoints = *client->cli;
+    if (strcmp(endpoints, group_client_endpoints(client->cli)) != 0) cli_redirect(&at_endpoints, endpoints, 0);
+
     struct lockstep_client *opened;
-    int rc = cli_open_client(endpoints, client->cli->timeout_ms, &opened, why, sizeof why);
+    int rc = cli_open_members(&at_endpoints, endpoints, client->cli->timeout_ms, &opened, why, sizeof why);
     if (rc != 0) {
         free(copy);
         client->result = (struct lockstep_result){.error = rc, .text = why};
@@ -313,7 +317,7 @@ int group_client_select_shard(struct cli *cli)
     if (!shard_map_has(map, cli->shard))
         return cli_fail(cli, EXIT_REFUSED, "--shard", "see 'lockstep shard list'", "this cluster %s shard %" PRIu32,
                         map->mode == SHARD_MODE_FENCED ? "is fenced, and so does not lead to" : "knows no", cli->shard);
-    cli->to = map->shards[cli->shard].endpoints;
+    cli_redirect(cli, map->shards[cli->shard].endpoints, map->shards[cli->shard].cluster_id);
     return EXIT_OK;
 }
 

@@ -192,7 +192,8 @@ void attempt_failed(struct operation *operation, const struct attempt *failed, b
     operation->retry_after_ms = failed->retry_after_ms;
     if (operation->ret_key_window_ms != NULL) *operation->ret_key_window_ms = failed->key_window_ms;
     if (from_server && (plan.again || error_is_transient(failed->error))) {
-        endpoint_note_cause(operation->at, operation_cause_owner(operation), failed->text);
+        const uint64_t owner = failed->is_foreign ? CAUSE_OF_NODE : operation_cause_owner(operation);
+        endpoint_note_cause(operation->at, owner, failed->text);
         text_format(operation->failure, sizeof operation->failure, "%s", failed->text);
     }
 
@@ -204,7 +205,9 @@ void attempt_failed(struct operation *operation, const struct attempt *failed, b
     /* The flag is never cleared here: a rejection of this attempt says nothing about an earlier one. */
     operation->may_be_applied = operation->may_be_applied || plan.may_be_applied;
     operation->last_error = plan.error;
-    if (failed->is_foreign) shards_want_map(client_root(operation->client));
+
+    /* A shard may have been restored, and then has a new id in the map. The root's own id comes from no map. */
+    if (failed->is_foreign && operation->client->root != nullptr) shards_want_map(operation->client->root);
     operation_retry(operation, failed, from_server);
 }
 

@@ -57,7 +57,13 @@ int client_request(struct lockstep_client *client, const struct method_request *
 int client_request_wait(struct lockstep_client *client, const struct method_request *request,
                         struct lockstep_result *ret);
 
-/* Send this cluster id with every call, so that nodes of any other shard reject the call (SH14). */
+/* Parse the id of the cluster that a client must reach. `given` is the option cluster_id, and NULL selects
+ * $LOCKSTEP_CLUSTER_ID. Sets *ret to 0 if any cluster will do.
+ * Errors  EINVAL, with `why`: the id is malformed. */
+int client_required_cluster(const char *given, uint64_t *ret, char *why, size_t why_capacity);
+
+/* Send this cluster id with every call, so that nodes of any other shard or cluster reject the call (SH14). It replaces
+ * the option cluster_id. */
 void client_expect_shard(struct lockstep_client *client, uint64_t cluster_id);
 
 /* Act on behalf of the client with this name on new connections (F12). The name must stay valid. */

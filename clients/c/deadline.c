@@ -114,6 +114,7 @@ static void operation_deadline_passed(struct operation *operation)
     if (operation->state == OPERATION_UNNUMBERED) error = unnumbered_error(&client->session);
     if (operation->may_be_applied) error = LOCKSTEP_ETIMEDOUT;
     const bool is_held_back = operation_is_held_back(operation);
+    if (error == 0 && !is_held_back && endpoint_any_in_wrong_cluster(client)) error = LOCKSTEP_EUNAVAILABLE;
     if (error == 0) error = is_held_back ? LOCKSTEP_EFULL : endpoint_all_failed_error(client);
 
     /* A proposal that waits for a session has made no attempt, so it reports those of OpenSession. */

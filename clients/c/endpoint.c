@@ -113,7 +113,25 @@ struct endpoint *endpoint_learn(struct lockstep_client *client, const char *addr
     return endpoint;
 }
 
-/* Note the cluster that sends a redirect, or that an earlier redirect has led to another cluster (C15). */
+/* A node has rejected the expected cluster id. A host name or a TCP balancer may also lead to nodes of the right
+ * cluster, so give up the connection once its calls have ended. If it has served a call, it leads to a proxy that
+ * chooses a node for each call, and is as good as a new one. */
+static void endpoint_note_wrong_cluster(struct endpoint *endpoint)
+{
+    endpoint->is_foreign = true;
+    if (endpoint->has_served || endpoint->has_wrong_cluster) return;
+
+    endpoint->has_wrong_cluster = endpoint->draining = true;
+    endpoint->wrong_clusters++;
+}
+
+/* Whether such a connection can be closed now. */
+static bool endpoint_has_left_wrong_cluster(const struct endpoint *endpoint)
+{
+    return endpoint->state == ENDPOINT_READY && endpoint->has_wrong_cluster && endpoint->owed + endpoint->awaiting == 0;
+}
+
+/* Note the cluster that sends a redirect, or that the address has led to another cluster (C15). */
 static void endpoint_read_referral(struct endpoint *endpoint, const struct grpc_client_result *result)
 {
     char leader[LOCKSTEP_ENDPOINT_BYTES_MAX] = "";
@@ -125,6 +143,8 @@ static void endpoint_read_referral(struct endpoint *endpoint, const struct grpc_
             snprintf(leader, sizeof leader, "%.*s", (int)pair->value.size, pair->value.data);
         else if (slice_equals(pair->name, slice_of("lockstep-referrer")))
             snprintf(referrer, sizeof referrer, "%.*s", (int)pair->value.size, pair->value.data);
+        else if (slice_equals(pair->name, slice_of("lockstep-cause")) && slice_is(pair->value, "cluster"))
+            endpoint_note_wrong_cluster(endpoint);
         else if (slice_equals(pair->name, slice_of("lockstep-cause")))
             endpoint->is_foreign = slice_equals(pair->value, slice_of("referrer"));
     }
@@ -190,6 +210,7 @@ static void call_message(void *context, struct grpc_client_call *call, const uin
     struct call_owner *owner = grpc_client_user(call);
     if (owner != &ping_owner) endpoint->answered_ns = endpoint->heard_ns;
     endpoint->is_foreign = false;
+    endpoint->has_served = true;
     grpc_client_consumed(call, n); /* first: the owner's callback may close other streams and watches */
     if (owner->answer != NULL) owner->answer(owner, endpoint, bytes, n);
 }
@@ -242,7 +263,7 @@ void endpoint_close(struct endpoint *endpoint)
     struct grpc_client *codec = endpoint->codec;
     endpoint->codec = NULL;
     endpoint->state = ENDPOINT_IDLE;
-    endpoint->draining = false;
+    endpoint->draining = endpoint->has_served = false;
     endpoint->locate = LOCATE_NONE;
 
     tls_socket_close(&endpoint->socket);
@@ -359,13 +380,13 @@ static bool connect_to_own_socket(struct endpoint *endpoint, const struct addrin
 }
 
 /* Start a non-blocking connect. If the name has several addresses, each failure advances to the next one, so that
- * one dead address cannot make the whole endpoint unusable. */
+ * one dead address, or one in another cluster, cannot make the whole endpoint unusable. */
 static void connect_to(struct endpoint *endpoint, const struct addrinfo *list, uint64_t now_ns)
 {
     uint32_t count = 0;
     for (const struct addrinfo *a = list; a != NULL; a = a->ai_next) count++;
     const struct addrinfo *to = list;
-    for (uint32_t skip = endpoint->failures % count; skip > 0; skip--) to = to->ai_next;
+    for (uint32_t skip = (endpoint->failures + endpoint->wrong_clusters) % count; skip > 0; skip--) to = to->ai_next;
 
     endpoint->state = ENDPOINT_DIALLING;
     if (connect_to_own_socket(endpoint, list)) return;
@@ -472,7 +493,10 @@ static void read_socket(struct endpoint *endpoint, uint64_t now_ns)
         client->has_met = true;
         endpoint->failures = endpoint->late_greetings = 0;
         endpoint->handshake_failed = false;
-        endpoint->cause[0] = 0;
+
+        /* A greeting does not show that the address leads to the right cluster now, so that cause remains. */
+        if (!endpoint->has_wrong_cluster) endpoint->cause[0] = 0;
+        endpoint->has_wrong_cluster = false;
     }
 }
 
@@ -641,6 +665,13 @@ bool endpoint_any_connected_or_dialling(const struct lockstep_client *client)
     return false;
 }
 
+bool endpoint_any_in_wrong_cluster(const struct lockstep_client *client)
+{
+    for (uint32_t i = 0; i < client->endpoint_count; i++)
+        if (client->endpoints[i].has_wrong_cluster) return true;
+    return false;
+}
+
 uint64_t endpoint_all_failed_ns(const struct lockstep_client *client)
 {
     uint64_t oldest_ns = UINT64_MAX;
@@ -698,12 +729,18 @@ void endpoint_step(struct endpoint *endpoint, uint64_t now_ns)
     if (now_ns >= ping_due_ns(endpoint)) ping_send(endpoint, now_ns);
 
     if (endpoint->codec != NULL && grpc_client_finished(endpoint->codec)) endpoint_give_up(endpoint, now_ns);
+
+    if (endpoint_has_left_wrong_cluster(endpoint)) {
+        endpoint->retry_ns = now_ns + CLIENT_WRONG_CLUSTER_MS * CLIENT_MS_NS;
+        endpoint_close(endpoint);
+    }
 }
 
 uint64_t endpoint_deadline_ns(const struct endpoint *endpoint)
 {
     if (is_dialling(endpoint)) return endpoint->looked_ns + endpoint_dial_step_ns(endpoint);
     if (endpoint->codec != NULL && grpc_client_finished(endpoint->codec)) return 0;
+    if (endpoint_has_left_wrong_cluster(endpoint)) return 0;
     /* Bytes were queued since the last iteration. */
     if (endpoint->codec != NULL && !endpoint->watched_for_writing && grpc_client_wants_write(endpoint->codec)) return 0;
     return ping_due_ns(endpoint);

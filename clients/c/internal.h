@@ -53,10 +53,11 @@ enum {
     CLIENT_DIAL_NEXT_MS = 200,       /* after this time, the next endpoint is dialled as well */
     CLIENT_DIAL_BACKOFF_MS_MIN = 20, /* pause between dials of the same endpoint; doubles */
     CLIENT_DIAL_BACKOFF_MS_MAX = 500,
-    CLIENT_RETRY_MS_MIN = 10,     /* pause between attempts of an operation; doubles */
-    CLIENT_RETRY_MS_MAX = 160,    /* short compared to an election, so that the new leader is found soon */
-    CLIENT_BACKOFF_MS_MAX = 1000, /* pause after rejections by a busy node, unless the node asks for more */
-    CLIENT_LAST_ATTEMPT_MS = 50,  /* no attempt begins later than this before the deadline */
+    CLIENT_WRONG_CLUSTER_MS = 100, /* pause before an endpoint that has led to another cluster is dialled again */
+    CLIENT_RETRY_MS_MIN = 10,      /* pause between attempts of an operation; doubles */
+    CLIENT_RETRY_MS_MAX = 160,     /* short compared to an election, so that the new leader is found soon */
+    CLIENT_BACKOFF_MS_MAX = 1000,  /* pause after rejections by a busy node, unless the node asks for more */
+    CLIENT_LAST_ATTEMPT_MS = 50,   /* no attempt begins later than this before the deadline */
     CLIENT_FORWARD_FAILURES = 6, /* after this many failed dials of the leader (about 600 ms), a follower may forward */
     CLIENT_FORWARD_LATE_GREETINGS = 3, /* or after this many late greetings, which take as long as six timeouts */
     CLIENT_FORWARD_RECHECK_MS = 2000,  /* how often to ask that follower for a leader that can be reached */
@@ -138,7 +139,11 @@ struct endpoint {
     uint64_t member_id;       /* from the last answer to that call; 0 = not known */
 
     char referrer[17]; /* the id, in hex, of the cluster that has named this learnt address (C15); "" = not known */
-    bool is_foreign;   /* the node at this address is not a member of that cluster */
+    bool is_foreign;   /* the node at this address is not a member of that cluster, or of the expected one */
+
+    bool has_served;         /* the connection has delivered a response */
+    bool has_wrong_cluster;  /* the last connection has led to another cluster than the expected one */
+    uint32_t wrong_clusters; /* how many connections have done so */
 
     uint8_t *out; /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
     size_t out_at, out_end;
@@ -554,6 +559,9 @@ bool endpoint_is_quiet(const struct endpoint *endpoint, uint64_t now_ns, uint32_
 /* Whether any endpoint is connected or being dialled. */
 bool endpoint_any_connected_or_dialling(const struct lockstep_client *client);
 
+/* Whether the last connection of any endpoint has led to another cluster than the expected one. */
+bool endpoint_any_in_wrong_cluster(const struct lockstep_client *client);
+
 /* All listed endpoints have failed a dial since this time; 0 = some endpoint has not failed yet. */
 uint64_t endpoint_all_failed_ns(const struct lockstep_client *client);
 
@@ -590,7 +598,7 @@ struct attempt {
     int error;
     bool not_appended; /* the server's trailer says that nothing was appended */
     bool is_pending;   /* the server's trailer says that the entity has not replied yet */
-    bool is_foreign;   /* the node is not a member of the shard that the call has named */
+    bool is_foreign;   /* the node is not a member of the cluster or shard that the call has named */
     uint64_t position; /* with ESKIPPED; for a watch, the oldest position */
     uint32_t retry_after_ms;
     uint64_t key_window_ms; /* with a key that is too old */

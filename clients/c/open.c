@@ -73,6 +73,26 @@ static int client_identify(struct lockstep_client *client, char *why, size_t why
     return rc;
 }
 
+int client_required_cluster(const char *given, uint64_t *ret, char *why, size_t why_capacity)
+{
+    const char *text = given != nullptr ? given : getenv("LOCKSTEP_CLUSTER_ID");
+    if (text == nullptr || text[0] == 0) {
+        *ret = 0;
+        return 0;
+    }
+
+    /* No cluster has the id 0, and the callers would take it for "any cluster". */
+    uint64_t big_endian_id = 0;
+    const size_t digits = 2 * sizeof big_endian_id;
+    if (strlen(text) != digits || !text_parse_hex(text, digits, (uint8_t *)&big_endian_id) || big_endian_id == 0)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "%s '%.64s' is not a cluster id; give the 16 hexadecimal digits from 'lockstep status --wide'",
+                         given != nullptr ? "cluster_id" : "LOCKSTEP_CLUSTER_ID", text);
+
+    *ret = __builtin_bswap64(big_endian_id);
+    return 0;
+}
+
 /* Create a client without connecting it. `root` is NULL for the application's client, and is that client when the
  * new one serves a shard. */
 static int client_open_one(struct lockstep_client *root, const struct lockstep_client_options *options,
@@ -105,6 +125,12 @@ static int client_open_one(struct lockstep_client *root, const struct lockstep_c
 
     int rc = add_listed(client, o->endpoints, why, why_capacity);
     o->endpoints = NULL; /* the string belongs to the caller; its content has been copied */
+
+    uint64_t cluster_id = 0;
+    if (rc == 0) rc = client_required_cluster(o->cluster_id, &cluster_id, why, why_capacity);
+    if (cluster_id != 0) client_expect_shard(client, cluster_id);
+    o->cluster_id = nullptr;
+
     if (rc == 0) rc = client_identify(client, why, why_capacity);
     if (rc == 0) {
         client->in = malloc(CLIENT_IO_BYTES);
@@ -142,6 +168,7 @@ int client_open_for_shard(struct lockstep_client *root, const char *endpoints, s
     options.key = identity->key;
     options.crl = identity->crl;
     options.node_uris = identity->node_uris;
+    options.cluster_id = ""; /* each shard has its own, which comes from the map */
 
     return client_open_one(root, &options, ret, NULL, 0);
 }

@@ -77,7 +77,8 @@ struct lockstep_tail {
     /* Since when the node has answered on its client port, but not on its local socket; otherwise 0. */
     uint64_t refused_since_ns;
 
-    uint64_t cluster_id; /* 0 = any */
+    uint64_t cluster_id;  /* 0 = any */
+    uint64_t required_id; /* from $LOCKSTEP_CLUSTER_ID; 0 = none */
     raft_member member_id;
     uint64_t boot;
     int socket;
@@ -215,6 +216,11 @@ static void tail_located(void *context, const struct lockstep_result *result, co
     } else if (status->cluster_id == 0) {
         tail_set_text(tail, "%s: the node waits for the other nodes of its cluster; start them", tail->endpoint);
         tail_retry_later(tail);
+    } else if (tail->required_id != 0 && status->cluster_id != tail->required_id) {
+        tail_fail(tail, LOCKSTEP_EFOREIGN,
+                  "%s: cluster %016" PRIx64 " answers there, but LOCKSTEP_CLUSTER_ID requires %016" PRIx64
+                  "; check the address and that variable",
+                  tail->endpoint, status->cluster_id, tail->required_id);
     } else if (tail->cluster_id != 0 && status->cluster_id != tail->cluster_id) {
         tail_fail(tail, LOCKSTEP_EFOREIGN,
                   "%s: cluster %016" PRIx64 " answers there, not %016" PRIx64
@@ -239,7 +245,8 @@ static int client_open(struct lockstep_tail *tail, char *why, size_t why_capacit
                                                     .certificate = tail->identity.certificate,
                                                     .key = tail->identity.key,
                                                     .crl = tail->identity.crl,
-                                                    .node_uris = tail->identity.node_uris};
+                                                    .node_uris = tail->identity.node_uris,
+                                                    .cluster_id = ""}; /* tail_located() compares the ids */
     struct epoll_event event = {.events = EPOLLIN};
 
     int rc = lockstep_client_open(&options, &tail->client, why, why_capacity);
@@ -555,6 +562,7 @@ int lockstep_tail_open(const struct lockstep_tail_options *given, struct lockste
     rc = client_identity_open(&tail->identity,
                               (struct tls_files){options.ca, options.certificate, options.key, options.crl, false},
                               options.node_uris);
+    if (rc == 0) rc = client_required_cluster(nullptr, &tail->required_id, why, why_capacity);
     if (rc == 0) rc = endpoint_read(tail, options.endpoint, why, why_capacity);
     if (rc == 0) rc = client_open(tail, why, why_capacity); /* already here, because the client checks the address */
     if (rc != 0) goto fail;

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 import com.google.gson.Gson;
 import io.grpc.ChannelCredentials;
+import io.grpc.ClientInterceptor;
 import io.grpc.ConnectivityState;
 import io.grpc.EquivalentAddressGroup;
 import io.grpc.Grpc;
@@ -85,7 +86,7 @@ final class Channel {
   }
 
   /**
-   * Returns a channel for your stubs.
+   * Returns a channel for your stubs. If LOCKSTEP_CLUSTER_ID is set, only that cluster serves it.
    *
    * @param endpoints "NAME:PORT" for a name with the addresses of all nodes, or
    *     "HOST:PORT,HOST:PORT,...", whose names are resolved only once
@@ -106,6 +107,11 @@ final class Channel {
       builder.overrideAuthority(authority);
     }
 
+    String clusterId = System.getenv("LOCKSTEP_CLUSTER_ID");
+    if (clusterId != null && !clusterId.isEmpty()) {
+      builder.intercept(requireCluster(clusterId));
+    }
+
     // A host that loses power closes no connection. Only pings reveal that it is gone. Java pings
     // at most every 10 s.
     builder.keepAliveTime(10, TimeUnit.SECONDS);
@@ -115,6 +121,17 @@ final class Channel {
     ManagedChannel channel = builder.build();
     REDIAL_TIMER.schedule(new Redial(channel), REDIAL_MS, REDIAL_MS);
     return channel;
+  }
+
+  /** Names the cluster in every call, so that the nodes of any other cluster reject it. */
+  private static ClientInterceptor requireCluster(String id) {
+    if (!id.matches("[0-9a-fA-F]{16}")) {
+      throw new IllegalArgumentException("LOCKSTEP_CLUSTER_ID must have 16 hexadecimal digits");
+    }
+
+    Metadata metadata = new Metadata();
+    metadata.put(name("lockstep-cluster-id"), id);
+    return MetadataUtils.newAttachHeadersInterceptor(metadata);
   }
 
   /** Like the other call(), with a generated idempotency key. */

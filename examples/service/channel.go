@@ -6,7 +6,9 @@ package main
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
+	"os"
 	"regexp"
 	"strconv"
 	"strings"
@@ -43,6 +45,8 @@ const keepTheKey = " (only this call was not applied; keep the idempotency key f
 
 var datedKey = regexp.MustCompile(`^lockstep-\d{13}-`)
 
+var clusterIDFormat = regexp.MustCompile(`^[0-9a-fA-F]{16}$`)
+
 // clockOffsetMs is the cluster's time minus this host's.
 var clockOffsetMs atomic.Int64
 
@@ -71,8 +75,24 @@ type CallError struct {
 func (e *CallError) Error() string              { return e.Status.Err().Error() }
 func (e *CallError) GRPCStatus() *status.Status { return e.Status }
 
+// requireCluster returns options that name the cluster in every call, so that the nodes of any other cluster reject it.
+func requireCluster(id string) []grpc.DialOption {
+	unary := func(ctx context.Context, method string, request, response any, channel *grpc.ClientConn,
+		invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+		ctx = metadata.AppendToOutgoingContext(ctx, "lockstep-cluster-id", id)
+		return invoke(ctx, method, request, response, channel, options...)
+	}
+	stream := func(ctx context.Context, shape *grpc.StreamDesc, channel *grpc.ClientConn, method string,
+		open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+		ctx = metadata.AppendToOutgoingContext(ctx, "lockstep-cluster-id", id)
+		return open(ctx, shape, channel, method, options...)
+	}
+	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(unary), grpc.WithChainStreamInterceptor(stream)}
+}
+
 // connect returns a channel for your stubs. endpoints is "NAME:PORT" for a name with the addresses of all nodes, or
-// "HOST:PORT,HOST:PORT,...". The options must include the transport credentials.
+// "HOST:PORT,HOST:PORT,...". The options must include the transport credentials. If LOCKSTEP_CLUSTER_ID is set, only
+// that cluster serves the channel.
 func connect(endpoints string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
 	// A host that loses power closes no connection. Only pings reveal that it is gone. Go pings at most every 10 s.
 	pings := keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 2 * time.Second}
@@ -83,6 +103,12 @@ func connect(endpoints string, options ...grpc.DialOption) (*grpc.ClientConn, er
 
 	options = append(options,
 		grpc.WithDefaultServiceConfig(serviceConfig), grpc.WithKeepaliveParams(pings), grpc.WithConnectParams(redial))
+
+	if id := os.Getenv("LOCKSTEP_CLUSTER_ID"); clusterIDFormat.MatchString(id) {
+		options = append(options, requireCluster(id)...)
+	} else if id != "" {
+		return nil, errors.New("LOCKSTEP_CLUSTER_ID must have 16 hexadecimal digits")
+	}
 
 	listed := strings.Fields(strings.NewReplacer(",", " ", "\ufeff", " ").Replace(endpoints))
 	if len(listed) <= 1 {

@@ -15,9 +15,12 @@
 #include <stdexcept>
 #include <string>
 #include <thread>
+#include <utility>
+#include <vector>
 
 #include <grpcpp/client_context.h>
 #include <grpcpp/create_channel.h>
+#include <grpcpp/support/client_interceptor.h>
 
 namespace channel {
 
@@ -44,7 +47,41 @@ using Clock = std::chrono::system_clock;
 // The cluster's time minus this host's.
 inline std::atomic<Clock::duration> clock_offset{Clock::duration::zero()};
 
-// Returns a channel for your stubs.
+// Names the cluster in every call, so that the nodes of any other cluster reject it.
+class RequireCluster : public grpc::experimental::ClientInterceptorFactoryInterface {
+public:
+    explicit RequireCluster(std::string id) : id_(std::move(id))
+    {
+        if (id_.size() != 16 ||
+            id_.find_first_not_of("0123456789abcdefABCDEF") != std::string::npos)
+            throw std::invalid_argument("LOCKSTEP_CLUSTER_ID must have 16 hexadecimal digits");
+    }
+
+    grpc::experimental::Interceptor *
+    CreateClientInterceptor(grpc::experimental::ClientRpcInfo *) override
+    {
+        return new OfCall(id_); // gRPC deletes it
+    }
+
+private:
+    struct OfCall : grpc::experimental::Interceptor {
+        explicit OfCall(std::string cluster_id) : id(std::move(cluster_id)) {}
+
+        void Intercept(grpc::experimental::InterceptorBatchMethods *batch) override
+        {
+            using Point = grpc::experimental::InterceptionHookPoints;
+            if (batch->QueryInterceptionHookPoint(Point::PRE_SEND_INITIAL_METADATA))
+                batch->GetSendInitialMetadata()->emplace("lockstep-cluster-id", id);
+            batch->Proceed();
+        }
+
+        std::string id;
+    };
+
+    std::string id_;
+};
+
+// Returns a channel for your stubs. If LOCKSTEP_CLUSTER_ID is set, only that cluster serves it.
 // listed: "NAME:PORT" for a name with the addresses of all nodes, or "IPV4:PORT,IPV4:PORT,...".
 // credentials, authority: for TLS; the authority is a name in every node's certificate.
 inline std::shared_ptr<grpc::Channel> Connect(const std::string &listed,
@@ -86,7 +123,15 @@ inline std::shared_ptr<grpc::Channel> Connect(const std::string &listed,
     arguments.SetInt("grpc.max_reconnect_backoff_ms", 2000);
 
     const std::string target = (is_list ? "ipv4:" : "dns:///") + endpoints;
-    return grpc::CreateCustomChannel(target, credentials, arguments);
+    const char *cluster_id = std::getenv("LOCKSTEP_CLUSTER_ID");
+    if (cluster_id == nullptr || *cluster_id == 0)
+        return grpc::CreateCustomChannel(target, credentials, arguments);
+
+    std::vector<std::unique_ptr<grpc::experimental::ClientInterceptorFactoryInterface>>
+        interceptors;
+    interceptors.push_back(std::make_unique<RequireCluster>(cluster_id));
+    return grpc::experimental::CreateCustomChannelWithInterceptors(target, credentials, arguments,
+                                                                   std::move(interceptors));
 }
 
 // The date in a key lets the cluster reject a copy that is too old to be recognized.

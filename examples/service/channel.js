@@ -106,7 +106,19 @@ function openRedialingChannel(target, credentials, options) {
   return new Proxy(channel, { get: (_, name) => channel[name]?.bind?.(channel) ?? channel[name] });
 }
 
-// Returns a stub of the class Service.
+// Returns an interceptor that names the cluster in every call, so that the nodes of any other cluster reject it.
+function requireCluster(clusterId) {
+  if (!/^[0-9a-f]{16}$/i.test(clusterId)) throw new Error('LOCKSTEP_CLUSTER_ID must have 16 hexadecimal digits');
+
+  const start = (given, listener, proceed) => {
+    const metadata = given.clone();
+    metadata.add('lockstep-cluster-id', clusterId);
+    proceed(metadata, listener);
+  };
+  return (options, nextCall) => new grpc.InterceptingCall(nextCall(options), { start });
+}
+
+// Returns a stub of the class Service. If LOCKSTEP_CLUSTER_ID is set, only that cluster serves it.
 // endpoints: "NAME:PORT" for a name with the addresses of all nodes, or "IPV4:PORT,IPV4:PORT,...".
 // credentials, authority: for TLS; the authority is a name in every node's certificate.
 function connect(Service, endpoints, credentials = grpc.credentials.createInsecure(), authority = undefined) {
@@ -117,6 +129,7 @@ function connect(Service, endpoints, credentials = grpc.credentials.createInsecu
   }
 
   const options = { ...OPTIONS, channelFactoryOverride: openRedialingChannel };
+  if (process.env.LOCKSTEP_CLUSTER_ID) options.interceptors = [requireCluster(process.env.LOCKSTEP_CLUSTER_ID)];
   if (authority) {
     options['grpc.default_authority'] = authority;
     options['grpc.ssl_target_name_override'] = authority;

@@ -83,8 +83,28 @@ class ReplyGone(CallError):
     """The command was applied, but the cluster no longer has the response."""
 
 
+class RequireCluster(
+    grpc.UnaryUnaryClientInterceptor,
+    grpc.UnaryStreamClientInterceptor,
+    grpc.StreamUnaryClientInterceptor,
+    grpc.StreamStreamClientInterceptor,
+):
+    """Names the cluster in every call, so that the nodes of any other cluster reject it."""
+
+    def __init__(self, cluster_id):
+        if not re.fullmatch(r"[0-9a-fA-F]{16}", cluster_id):
+            raise ValueError("LOCKSTEP_CLUSTER_ID must have 16 hexadecimal digits")
+        self._entry = ("lockstep-cluster-id", cluster_id)
+
+    def _intercept(self, proceed, details, request):
+        return proceed(details._replace(metadata=[*(details.metadata or ()), self._entry]), request)
+
+    intercept_unary_unary = intercept_unary_stream = _intercept
+    intercept_stream_unary = intercept_stream_stream = _intercept
+
+
 def connect(endpoints, credentials=None, authority=None):
-    """Return a channel for your stubs.
+    """Return a channel for your stubs. If LOCKSTEP_CLUSTER_ID is set, only that cluster serves it.
 
     endpoints: "NAME:PORT" for a name with the addresses of all nodes, or "IPV4:PORT,IPV4:PORT,...".
     credentials, authority: for TLS; the authority is a name in every node's certificate.
@@ -101,9 +121,14 @@ def connect(endpoints, credentials=None, authority=None):
     if authority:
         options.append(("grpc.default_authority", authority))
 
+    cluster_id = os.environ.get("LOCKSTEP_CLUSTER_ID")
+    interceptor = RequireCluster(cluster_id) if cluster_id else None
+
     if credentials:
-        return grpc.secure_channel(target, credentials, options)
-    return grpc.insecure_channel(target, options)
+        channel = grpc.secure_channel(target, credentials, options)
+    else:
+        channel = grpc.insecure_channel(target, options)
+    return grpc.intercept_channel(channel, interceptor) if interceptor else channel
 
 
 def generate_key():

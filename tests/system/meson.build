@@ -143,6 +143,7 @@ system_tests = {
   'replay': ['replay'],
   'readme_bug': ['guide', 'ReadmeBug'],
   'replay_guide': ['guide', 'FindingABug'],
+  'required_cluster': ['required_cluster'],
   'restart': ['restart'],
   'retries': ['retries'],
   'runtimes': ['runtimes', 'Runtimes'],

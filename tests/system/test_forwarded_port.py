@@ -40,10 +40,10 @@ class BehindAForwardedPort(Case):
 
 class BesideAnotherCluster(Case):
     def test_the_cluster_at_the_advertised_address_serves_no_request(self):  # C15
-        def lockstep(*words, stdin=b""):
+        def lockstep(*words, stdin=b"", variables=None):
             timeout = f"{settings.timeout(30)}s"
             command = [settings.PROGRAM, *words, "--to", follower.client_endpoint, "--timeout", timeout]
-            code, out, err = process.run(command, seconds=settings.timeout(40), stdin=stdin)
+            code, out, err = process.run(command, seconds=settings.timeout(40), environment=variables, stdin=stdin)
             self.assertEqual(code, 0, err)
             return out.split()
 
@@ -62,6 +62,10 @@ class BesideAnotherCluster(Case):
         self.assertEqual(lockstep("propose", "incr count 1"), ["1"])
         self.assertEqual(lockstep("propose", "-", stdin=b"incr count 1\n" * 2), ["2", "3"])
         self.assertEqual(lockstep("query", "get count"), ["3"])
+
+        required = {"LOCKSTEP_CLUSTER_ID": f"{leader.status_now().cluster_id:016x}"}
+        self.assertEqual(lockstep("propose", "incr count 1", variables=required), ["4"])
+        self.assertEqual(lockstep("propose", "-", stdin=b"incr count 1\n", variables=required), ["5"])
         self.assertEqual(stranger.read(b"get count").reply, b"100")
 
 

@@ -122,6 +122,31 @@ class LoadBalancers(Case):
                 connection.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=SECONDS)
             self.assertEqual(connections_to(address), [before], heading)
 
+    def test_a_balancer_that_requires_a_cluster_passes_no_call_to_another(self):  # SV27
+        cluster_id = self.nodes.leader().status_now().cluster_id
+        own, other = f"{cluster_id:016x}", f"{cluster_id ^ 1:016x}"
+        request = pb.ProposeRequest(command=b"incr strays 1")
+
+        def propose_once(port, *metadata):
+            options = [("grpc.default_authority", NAME)]
+            with grpc.secure_channel(f"127.0.0.1:{port}", self.nodes.identity.grpc(), options) as connection:
+                rpc.LockstepStub(connection).Propose(request, timeout=SECONDS, metadata=metadata)
+
+        for heading in (balancers.TCP, *GRPC_PROXIES):
+            right = self.balancers.start(heading, cluster_id=own)
+
+            # The call arrives before HAProxy has checked all nodes.
+            wrong = self.balancers.start(heading, cluster_id=other)
+            for _ in range(3):
+                self.assertRaises(grpc.RpcError, propose_once, wrong)
+
+            # The balancer's id does not replace the client's.
+            with self.assertRaisesRegex(grpc.RpcError, "not a member of the cluster", msg=heading):
+                propose_once(right, ("lockstep-cluster-id", other))
+
+            client = self.client_with_call("own", f"127.0.0.1:{right}")
+            self.assertEqual(client.send(pb.ProposeRequest(command=b"incr strays 0")).reply, b"0", heading)
+
     def test_clients_continue_when_a_node_is_isolated_or_killed(self):
         # The TCP balancer sends three clients to three different nodes.
         clients = []

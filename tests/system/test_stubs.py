@@ -4,10 +4,12 @@ curl."""
 
 import importlib
 import json
+import os
 import pathlib
 import re
 import shutil
 import sys
+import unittest.mock
 
 import grpc
 
@@ -159,6 +161,35 @@ class Bank(Case):
         self.assertEqual(next(stream).cents, 1)
         self.assertEqual(dict(stream.initial_metadata()), {"lockstep-cluster-id": cluster_id})
         stream.cancel()
+
+    def test_every_channel_uses_only_the_cluster_in_its_environment(self):  # SV27
+        old, new = (
+            self.cluster(nodes=1, machine=str(self.folder / "bank.so"), directory=f"{self.directory}/{name}")
+            .start()
+            .ready()
+            for name in ("old", "new")
+        )
+        required = {"LOCKSTEP_CLUSTER_ID": f"{new.status_now().cluster_id:016x}"}
+        both = f"{old.client_endpoint},{new.client_endpoint}"
+
+        for number, language in enumerate(bank.STUBS):
+            name = f"account{number}"
+            with bank.start_stub(self.folder, language, both, variables=required) as deposit:
+                for cents in range(5, 25, 5):
+                    self.assertEqual(deposit(name), f"{name} has {cents} cents\n", language)
+            self.assertEqual(self.curl(old.client_endpoint, "Balance", {"name": name})["code"], 5, language)
+
+            command = ["bash", "-c", bank.build_stub(self.folder, language)]
+            malformed = {"ENDPOINTS": both, "LOCKSTEP_CLUSTER_ID": "c0ffee"}
+            code, _, errors = process.run(command, settings.timeout(60), malformed, self.folder)
+            self.assertNotEqual(code, 0, language)
+            self.assertIn("LOCKSTEP_CLUSTER_ID must have 16 hexadecimal digits", errors, language)
+
+        # The id belongs to the channel, so it also covers calls without `call`.
+        with unittest.mock.patch.dict(os.environ, required):
+            stub = self.client.connect(old.client_endpoint)
+        with self.assertRaisesRegex(grpc.RpcError, "not a member of the cluster"):
+            next(stub.Follow(self.pb.AccountRequest(name="ann")))
 
     def test_a_client_that_may_call_only_one_method_passes_its_health_check_over_tls(self):
         cluster = self.cluster(nodes=1, machine=str(self.folder / "bank.so"), tls=True)

@@ -87,6 +87,11 @@ export interface ClientOptions {
   key?: string;
   /** `URI,...` for nodes whose certificates name no host. Default: `$LOCKSTEP_NODE_URIS`. */
   nodeUris?: string;
+  /**
+   * Use only the cluster with this id: 16 hexadecimal digits, or a result's `clusterId`. `''` allows any cluster.
+   * Default: `$LOCKSTEP_CLUSTER_ID`.
+   */
+  clusterId?: string | bigint;
 }
 
 export interface CallOptions {

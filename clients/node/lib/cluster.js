@@ -34,6 +34,7 @@ const ATTEMPT_MS = 2000; // after this much silence the node may be hung; double
 const ATTEMPT_MS_MAX = 16000;
 const ANSWER_MS = 500; // extra time after an attempt's deadline, in which the node can report the outcome
 const DIAL_WAIT_MS = 1000; // then the caller tries another node, while the dial continues
+const WRONG_CLUSTER_MS = 100; // between dials of an endpoint that leads to another cluster than the required one
 const TIMER_MS_MAX = 2 ** 31 - 1; // with a longer delay, setTimeout() fires immediately
 const KEY_MS = 30000; // half of the minimum time for which a cluster keeps an idempotency key
 const QUERY_LOSSES_MAX = 2;
@@ -83,6 +84,7 @@ class Request {
   batcher = /** @type {CallBatcher | undefined} */ (undefined); // set if the next attempt may share a batch
   isOver = false;
   why = 'no endpoint has answered';
+  cluster = /** @type {Cluster | undefined} */ (undefined); // set for the requests of the application
   // By endpoint, for the failed dials since the last connection.
   tlsCauses = /** @type {Map<string, string | undefined>} */ (new Map());
   #interrupt = ignore;
@@ -155,7 +157,12 @@ class Request {
    * @param {new (message: string, options?: ErrorOptions) => Error} Kind
    */
   failure(Kind = Unavailable) {
-    const why = this.isPending ? `the command was applied, but its reply has not come: ${this.why}` : this.why;
+    let why = this.isPending ? `the command was applied, but its reply has not come: ${this.why}` : this.why;
+
+    // The failure of a later endpoint must not hide a wrong cluster.
+    const wrongCluster = this.cluster?.wrongCluster ?? '';
+    if (Kind === Unavailable && !why.includes(wrongCluster)) why += `; ${wrongCluster}`;
+
     const options = this.signal?.aborted ? { cause: this.signal.reason } : {};
     if (!this.mayBeApplied) return new Kind(why, options);
     return new OutcomeUnknown(why, { ...options, isPermanent: Kind !== Unavailable });
@@ -326,14 +333,35 @@ async function attempt(connection, method, bytes, request, metadata = NO_METADAT
   }
 }
 
+/**
+ * Return the metadata with which the nodes of any other cluster reject a call.
+ * @param {string | bigint | undefined} option
+ * @returns {Record<string, string>}
+ */
+function preconditionOf(option) {
+  const given = option ?? process.env.LOCKSTEP_CLUSTER_ID ?? '';
+  if (given === '') return {};
+
+  const text = typeof given === 'bigint' ? given.toString(16).padStart(16, '0') : given;
+  if (typeof text !== 'string' || !/^(?!0{16})[0-9a-f]{16}$/i.test(text)) {
+    const source = given === option ? 'clusterId' : 'LOCKSTEP_CLUSTER_ID';
+    throw new TypeError(
+      `${source} '${given}' is not a cluster id; give the 16 hexadecimal digits from 'lockstep status --wide'`,
+    );
+  }
+  return { 'lockstep-cluster-id': text };
+}
+
 class Cluster {
   isClosed = false;
+  wrongCluster = ''; // the last rejection of the required cluster id, until a node answers
   leader = new Leader(this);
   members = new Members(this);
   #requests = /** @type {Set<Request>} */ (new Set());
   #batcher = new CallBatcher();
   #nodes;
   #identity;
+  #metadata; // for every call
 
   /**
    * @param {string[]} endpoints
@@ -341,6 +369,7 @@ class Cluster {
    */
   constructor(endpoints, options) {
     this.#identity = new Identity(options);
+    this.#metadata = preconditionOf(options.clusterId);
     this.#nodes = Object.fromEntries(
       endpoints.map((endpoint) => [endpoint, { dials: 0, connections: /** @type {Connection[]} */ ([]) }]),
     );
@@ -351,7 +380,10 @@ class Cluster {
 
   begin(/** @type {import('./api').CallOptions} */ { timeoutMs = this.timeoutMs, signal }) {
     if (this.isClosed) throw new Invalid('the client is closed');
-    return new Request(timeoutMs, signal, this.#requests);
+
+    const request = new Request(timeoutMs, signal, this.#requests);
+    request.cluster = this;
+    return request;
   }
 
   /** @type {<T>(options: import('./api').CallOptions, action: (request: Request) => Promise<T>) => Promise<T>} */
@@ -402,7 +434,7 @@ class Cluster {
    */
   dial(endpoint) {
     const node = this.#nodes[endpoint];
-    return new Connection(this.#identity, endpoint, node ? node.dials++ : 0);
+    return new Connection(this.#identity, endpoint, node ? node.dials++ : 0, this.#metadata);
   }
 
   /**
@@ -443,7 +475,7 @@ class Cluster {
       if (!connection) {
         connection = isListed
           ? this.dial(endpoint)
-          : new Connection(this.#identity, endpoint, 0, this.members.metadata());
+          : new Connection(this.#identity, endpoint, 0, { ...this.#metadata, ...this.members.metadata() });
         node.connections.push(connection);
       }
 
@@ -466,6 +498,22 @@ class Cluster {
     return undefined;
   }
 
+  /** @param {Connection} connection */
+  noteAnswer(connection) {
+    this.wrongCluster = '';
+    this.members.noteAnswer(connection);
+  }
+
+  /**
+   * @param {string} endpoint
+   * @param {import('./connection').Failure} failure
+   * @param {Request} request
+   */
+  noteFailure(endpoint, { why, trailers }, request) {
+    request.why = `${endpoint}: ${why}`;
+    if (trailers['lockstep-cause'] === 'cluster') this.wrongCluster = request.why;
+  }
+
   /**
    * Move on after a failure, and return the next endpoint.
    * @param {string} endpoint
@@ -476,8 +524,9 @@ class Cluster {
 
     // A later dial may reach another node through DNS or a load balancer. Keeping young connections limits the rate of
     // dials during an outage.
+    const youngMs = this.wrongCluster ? WRONG_CLUSTER_MS : ATTEMPT_MS;
     for (const old of this.#nodes[endpoint]?.connections ?? [])
-      if (old.state === 'ready' && performance.now() > old.dialledAt + ATTEMPT_MS) old.retire();
+      if (old.state === 'ready' && performance.now() > old.dialledAt + youngMs) old.retire();
 
     const next = candidates[(candidates.indexOf(endpoint) + 1) % candidates.length];
     if (this.current === endpoint) this.current = next; // otherwise another request has moved on already
@@ -543,7 +592,7 @@ class Cluster {
 
       const use = async (/** @type {Connection} */ connection) => {
         const answer = await this.#attemptAndLocate(connection, method, bytes, request, metadata, attemptMs, collect);
-        if (isSuccess(answer)) this.members.noteAnswer(connection);
+        if (isSuccess(answer)) this.noteAnswer(connection);
         return answer;
       };
       const result = await (leader ? use(leader) : this.connect(endpoint, request, use));
@@ -555,7 +604,7 @@ class Cluster {
 
       let waitMs = 0;
       if (result) {
-        const { status, why, trailers } = result;
+        const { status, trailers } = result;
         const outcome = trailers['lockstep-outcome'];
         learnTime(trailers);
 
@@ -563,7 +612,7 @@ class Cluster {
           if (outcome === 'not-appended') request.mayBeApplied = wasUnsure;
           continue;
         }
-        request.why = `${endpoint}: ${why}`;
+        this.noteFailure(endpoint, result, request);
 
         const response = isOwn && service.responseOf(replies[0], result);
         if (response) return response;

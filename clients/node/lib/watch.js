@@ -80,7 +80,7 @@ class Watch {
           for (;;) {
             const result = await request.wait(call.read(SILENCE_MS));
             if (!Buffer.isBuffer(result)) return result;
-            cluster.members.noteAnswer(connection);
+            cluster.noteAnswer(connection);
             await this.#deliver(itemsOf(pb.decodeResponse(method, result), this.#next));
           }
         } finally {
@@ -90,7 +90,7 @@ class Watch {
 
       let waitMs = 0;
       if (failure) {
-        request.why = `${endpoint}: ${failure.why}`;
+        cluster.noteFailure(endpoint, failure, request);
         if (failure.status === Status.OUT_OF_RANGE) {
           this.#noteMiss(endpoint, failure, cluster.endpoints);
         } else if (failure.status === Status.NOT_FOUND && failure.trailers['lockstep-outcome'] !== 'refused') {

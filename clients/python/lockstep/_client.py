@@ -92,6 +92,23 @@ def _checked_key(key: str) -> str:
     return key
 
 
+def _precondition_of(cluster_id: str | int | None) -> list[tuple[str, str]]:
+    """Return the metadata with which the nodes of any other cluster reject a call."""
+    source = "cluster_id"
+    if cluster_id is None:
+        source = "LOCKSTEP_CLUSTER_ID"
+        cluster_id = os.environ.get(source, "")
+    if cluster_id == "":
+        return []
+
+    text = f"{cluster_id:016x}" if type(cluster_id) is int else cluster_id
+    if not isinstance(text, str) or not re.fullmatch(r"(?!0{16})[0-9a-fA-F]{16}", text):
+        raise ValueError(
+            f"{source} {cluster_id!r} is not a cluster id; give the 16 hexadecimal digits from 'lockstep status --wide'"
+        )
+    return [("lockstep-cluster-id", text)]
+
+
 class AsyncListing:
     """The entities that list() has selected. Iterate over them, or fetch pages. Each page is a separate query."""
 
@@ -134,13 +151,16 @@ class AsyncClient:
         certificate: Path = None,
         key: Path = None,
         node_uris: str | None = None,
+        cluster_id: str | int | None = None,
     ) -> None:
-        """Create a client, which connects at its first call. Raises ValueError for unusable endpoints or files.
+        """Create a client, which connects at its first call. Raises ValueError for an unusable argument or file.
 
         endpoints             "HOST:PORT,..." or a list; None = $LOCKSTEP_ENDPOINTS, or the nodes of `lockstep local`
         timeout               the default timeout of a call in seconds, including retries
         ca, certificate, key  files for TLS; None = $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE, $LOCKSTEP_KEY
         node_uris             "URI,..." for nodes whose certificates name no host; None = $LOCKSTEP_NODE_URIS
+        cluster_id            use only this cluster: 16 hexadecimal digits, or a result's cluster_id; "" = any cluster;
+                              None = $LOCKSTEP_CLUSTER_ID
         """
         if endpoints is None:
             endpoints = os.environ.get("LOCKSTEP_ENDPOINTS") or LOCAL_ENDPOINTS
@@ -155,6 +175,7 @@ class AsyncClient:
         self.timeout = timeout
         self._endpoints = list(dict.fromkeys(listed))
         self._identity = Identity(ca, certificate, key, node_uris)
+        self._metadata = _precondition_of(cluster_id)
         self._proposers: dict[int, Proposer] = {}  # by process id
 
     @property
@@ -163,7 +184,7 @@ class AsyncClient:
         pid = os.getpid()
         if pid not in self._proposers:
             # Threads may race here. setdefault() picks one winner without a lock, which a fork could copy while held.
-            self._proposers.setdefault(pid, Proposer(Cluster(self._endpoints, self._identity)))
+            self._proposers.setdefault(pid, Proposer(Cluster(self._endpoints, self._identity, self._metadata)))
         return self._proposers[pid]
 
     @property
@@ -511,9 +532,16 @@ class Client:
         certificate: Path = None,
         key: Path = None,
         node_uris: str | None = None,
+        cluster_id: str | int | None = None,
     ) -> None:
         self._async = AsyncClient(
-            endpoints, timeout=timeout, ca=ca, certificate=certificate, key=key, node_uris=node_uris
+            endpoints,
+            timeout=timeout,
+            ca=ca,
+            certificate=certificate,
+            key=key,
+            node_uris=node_uris,
+            cluster_id=cluster_id,
         )
 
     ask = _blocking(AsyncClient.ask)

@@ -75,7 +75,7 @@ class Stream(Generic[T]):
         except BaseException as error:
             watch.close()
             if isinstance(error, Unavailable):
-                raise Unavailable(self._attempts.why) from None  # only the reading task knows the cause
+                raise Unavailable(self.cluster.causes(self._attempts)) from None  # the reading task has the cause
             raise
         return watch
 
@@ -109,7 +109,7 @@ class Stream(Generic[T]):
                 while True:
                     if connection := await cluster.connect(endpoint, attempts):
                         failure = await self._follow(connection)
-                        attempts.why = f"{endpoint}: {failure}"
+                        cluster.note_failure(endpoint, failure, attempts)
 
                         if failure.status == Status.OUT_OF_RANGE:
                             self._note_miss(endpoint, failure)
@@ -131,7 +131,7 @@ class Stream(Generic[T]):
         try:
             while True:
                 encoded = await call.read(SILENCE_SECONDS)
-                self.cluster.members.note_answer(connection)
+                self.cluster.note_answer(connection)
                 await self._add(pb.decode_response(self._method, encoded))
                 self._misses.clear()
         except Failure as failure:

@@ -233,6 +233,9 @@ static int shard_relay_run(struct cli *cli)
     /* The parent may have died before prctl() took effect, so check afterwards. */
     if (parent != 0 && (prctl(PR_SET_PDEATHSIG, SIGKILL) != 0 || getppid() != (pid_t)parent)) return EXIT_FAILED;
 
+    /* The relay takes the shards' ids from the map. A variable in the node's environment is meant for other programs. */
+    (void)unsetenv("LOCKSTEP_CLUSTER_ID");
+
     int error = carrier_connect(&carrier.links[0], group_client_endpoints(cli), why, sizeof why);
     int signals = cli_signals_open();
     carrier.relay = relay_open();

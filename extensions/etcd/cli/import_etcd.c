@@ -248,7 +248,8 @@ static int import_etcd_connect(const struct cli *cli, struct lockstep_client **r
                                                     .certificate = import_flag(cli, IMPORT_FROM_CERTIFICATE),
                                                     .key = import_flag(cli, IMPORT_FROM_KEY),
                                                     .crl = "",
-                                                    .node_uris = ""};
+                                                    .node_uris = "",
+                                                    .cluster_id = ""};
 
     int code = EXIT_OK, rc;
     if (addresses == NULL)

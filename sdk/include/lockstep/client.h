@@ -38,7 +38,8 @@
  *
  * Cluster ids. An index or a position is valid only together with its cluster_id. A cluster that is restored from a
  * backup, or recovered from a surviving node, has a new cluster_id and may have lost acknowledged commands. It
- * rejects older sessions and indexes with ENOTFOUND.
+ * rejects older sessions and indexes with ENOTFOUND. The old cluster may still be running, so set the option
+ * cluster_id or $LOCKSTEP_CLUSTER_ID to keep the client away from it.
  *
  * Shards. Entities may be spread over several clusters (see shards.md), and you can list endpoints of any of them.
  * The library routes each proposal and query for an entity or a job to the right shard, and waits while the entity
@@ -99,13 +100,17 @@ struct lockstep_client_options {
     /* If an entity defers its reply, a shorter deadline of the operation is replaced by this one. 0 = the deadline
      * stays */
     uint32_t reply_deadline_ms;
+    /* Use only endpoints of the cluster with this id, which has 16 hexadecimal digits. If there is none, an operation
+     * ends at its deadline with EUNAVAILABLE. On shards, give the id of one listed shard; the client reaches the others
+     * through that shard's map. NULL = $LOCKSTEP_CLUSTER_ID; "" = any cluster. */
+    const char *cluster_id;
 };
 
 /* Create a client. This call does not connect yet.
  * options  NULL = all defaults
  * why      on failure: a human-readable reason. May be NULL
- * Errors   EINVAL: an endpoint is not HOST:PORT; EHANDSHAKE: a file for TLS cannot be used; ENOMEM: no memory, or no
- *          free file descriptor. Allocates. */
+ * Errors   EINVAL: an endpoint is not HOST:PORT, or the cluster id is malformed; EHANDSHAKE: a file for TLS cannot be
+ *          used; ENOMEM: no memory, or no free file descriptor. Allocates. */
 int lockstep_client_open(const struct lockstep_client_options *options, struct lockstep_client **ret, char *why,
                          size_t why_capacity);
 
@@ -408,7 +413,8 @@ struct lockstep_tail_options {
      * set, 127.0.0.1:7401. */
     const char *endpoint;
     uint64_t from_position; /* of the first command wanted, from 1, or LOCKSTEP_TAIL_NOW */
-    /* the cluster that from_position belongs to. 0 = any, allowed only for a from_position up to 1 */
+    /* The cluster that from_position belongs to. 0 = any, allowed only for a from_position up to 1. If
+     * $LOCKSTEP_CLUSTER_ID is set, the tail also fails with EFOREIGN in any cluster but that one. */
     uint64_t cluster_id;
     const char *ca, *certificate, *key, *crl, *node_uris; /* for the client port, as in lockstep_client_options */
 };

@@ -352,6 +352,17 @@ const struct grpc_pair *api_cluster_label(struct api *api)
     return &api->cluster.label;
 }
 
+enum id_match api_cluster_match(const struct api *api, struct slice text)
+{
+    uint64_t big_endian_id;
+    if (text.size != 2 * sizeof big_endian_id || !text_parse_hex(text.data, text.size, (uint8_t *)&big_endian_id))
+        return ID_MALFORMED;
+
+    /* A node that has not joined a cluster has the id 0, which must match nothing. */
+    const uint64_t id = __builtin_bswap64(big_endian_id);
+    return id != 0 && id == node_cluster_id(api->node) ? ID_SAME : ID_OTHER;
+}
+
 char *response_text(const char *text)
 {
     return (char *)(uintptr_t)text;

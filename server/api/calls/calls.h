@@ -274,6 +274,16 @@ enum pb_durability api_durability(const struct api *api);
 /* The same as the value of the metadata lockstep-durability. */
 const char *api_durability_name(const struct api *api);
 
+/* How a cluster id in a request compares with this node's. */
+enum id_match { ID_ABSENT, ID_SAME, ID_OTHER, ID_MALFORMED };
+enum id_match api_cluster_match(const struct api *api, struct slice text);
+
+#define API_MALFORMED_CLUSTER_TEXT                                                                                     \
+    "lockstep-cluster-id is malformed; send the 16 hexadecimal digits from an earlier response"
+#define API_OTHER_CLUSTER_TEXT                                                                                         \
+    "this node is not a member of the cluster that the call names; check the address and LOCKSTEP_CLUSTER_ID. A "      \
+    "restored or recovered cluster has a new id, and a shard then needs `lockstep shard rejoin`"
+
 /* Update and return the metadata lockstep-cluster-id. The value is empty until the node has joined a cluster. The pair
  * lives as long as the API server. */
 const struct grpc_pair *api_cluster_label(struct api *api);
@@ -398,6 +408,7 @@ void rehearsal_answered(struct api *api, uint32_t work, const struct reply *answ
 
 /* errors.c */
 extern const struct grpc_pair call_not_appended, call_repeated;
+extern const struct grpc_pair call_retry_unread; /* the response does not fit until the client has read earlier ones */
 
 /* The error message for an unknown method: the state machine's advice, if any. */
 const char *call_unserved_text(const struct api *api, struct slice path);
@@ -408,7 +419,6 @@ const char *call_unserved_text(const struct api *api, struct slice path);
 /* The message for a rejection by admission control, unless commands have met an obstacle. */
 #define CALL_OVERLOADED "the cluster is overloaded, and cannot apply the command in time; back off and try again"
 
-extern const struct grpc_pair call_retry_unread; /* the response does not fit until the client has read earlier ones */
 /* The message for LOCKSTEP_EREPLIED. */
 #define CALL_REPLY_EVICTED "the command was applied, once; its reply is no longer kept, or belongs to another client"
 

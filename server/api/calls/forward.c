@@ -137,6 +137,7 @@ static struct forwarder *forwarder_open(struct api *api, const char *name, char 
     struct lockstep_client_options options = {.size = sizeof options,
                                               .deadline_ms = is_of_node ? FORWARDER_NODE_DEADLINE_MS : 0,
                                               .endpoints = node->members[node->self].client,
+                                              .cluster_id = "", /* ignore the node's environment */
                                               .memory_bytes_max =
                                                   MIN(FORWARDER_MEMORY_BYTES, api->options.clients_bytes_max / 2)};
     api->options.relay_files(api->options.file_context, &options);

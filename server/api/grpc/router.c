@@ -4,7 +4,6 @@
  * Every call, over gRPC or HTTP/1.1 or in a batch, is opened here when its headers have arrived. The path selects the
  * handler, and the metadata set the call's options. The call is then checked against the cluster id, the client's
  * permissions and the quotas. The callbacks at the end of this file pass later events on to the handler. */
-#include "base/text.h"
 #include "server/api/grpc/handlers.h"
 
 #define METHOD(name, handler, path, permission, flags) &handler,
@@ -22,9 +21,6 @@ static const struct method *const methods[] = {RPCS(METHOD)};
     return false;
 }
 
-/* How a cluster id in the call's metadata compares with this node's. */
-enum id_match { ID_ABSENT, ID_SAME, ID_OTHER, ID_MALFORMED };
-
 /* Compare every value of the metadata `name` with this node's cluster id. */
 static enum id_match request_match_id(const struct api *api, const struct grpc_request *request, struct slice name)
 {
@@ -32,16 +28,8 @@ static enum id_match request_match_id(const struct api *api, const struct grpc_r
     for (size_t i = 0; i < request->pair_count; i++) {
         if (!slice_equals(request->pairs[i].name, name)) continue;
 
-        const struct slice value = request->pairs[i].value;
-        uint64_t big_endian_id;
-        if (value.size != 2 * sizeof big_endian_id ||
-            !text_parse_hex(value.data, value.size, (uint8_t *)&big_endian_id))
-            return ID_MALFORMED;
-
-        /* A node that has not joined a cluster has the id 0, which must match nothing. */
-        const uint64_t id = __builtin_bswap64(big_endian_id);
-        if (id == 0 || id != node_cluster_id(api->node)) return ID_OTHER;
-        match = ID_SAME;
+        match = api_cluster_match(api, request->pairs[i].value);
+        if (match != ID_SAME) break;
     }
     return match;
 }
@@ -153,6 +141,21 @@ static void call_refuse(const struct call *first, enum grpc_status status, const
         first->carrier->finish(first, status, why, pairs, pair_count);
 }
 
+/* Whether the call may be for an entity, and the node cannot route it yet, because it learns from its state machine that
+ * it belongs to a shard. Other calls must work with the cluster's id even while the state machine lags or is halted. */
+static bool call_may_be_misrouted(const struct call *first)
+{
+    const struct node *node = first->connection->api->node;
+    const struct method *method = first->method;
+    const bool is_routed = method == &method_of_runtime || method == &method_propose ||
+                           method == &method_propose_stream || method == &method_query || method == &method_watch ||
+                           method == &method_entity_watch;
+    if (!is_routed || node_shards(node) != 0 || node_machine_has_caught_up(node)) return false;
+
+    const enum node_machine_kind kind = node_machine_kind_of(node);
+    return kind == NODE_MACHINE_NOT_STARTED || kind == NODE_MACHINE_ENTITIES;
+}
+
 /* Check the cluster ids that the call names: the caller's precondition (SV27, SH14), and the origin of a redirect
  * (C15). Returns false if the call was rejected. The status is UNAVAILABLE, because the caller may have another address
  * that leads to the right cluster. */
@@ -162,24 +165,16 @@ static bool call_check_cluster(const struct call *first, const struct grpc_reque
     const enum id_match target = request_match_id(api, request, slice_of("lockstep-cluster-id"));
     const enum id_match referrer = request_match_id(api, request, slice_of("lockstep-referrer"));
 
-    /* A node learns from its state machine that it belongs to a shard. Until then it cannot route a request. */
-    const bool may_be_unaware_of_shard =
-        first->method != &method_service_call && node_shards(api->node) == 0 && !node_machine_has_caught_up(api->node);
-
     if (target == ID_MALFORMED) {
-        call_refuse(first, GRPC_INVALID_ARGUMENT,
-                    "lockstep-cluster-id is malformed; send the 16 hexadecimal digits from an earlier response", "");
+        call_refuse(first, GRPC_INVALID_ARGUMENT, API_MALFORMED_CLUSTER_TEXT, "");
     } else if (target != ID_ABSENT &&
-               (node_cluster_id(api->node) == 0 || (target == ID_SAME && may_be_unaware_of_shard))) {
+               (node_cluster_id(api->node) == 0 || (target == ID_SAME && call_may_be_misrouted(first)))) {
         call_refuse(
             first, GRPC_UNAVAILABLE,
             "this node is starting, and is not a member of the cluster that the call names yet; ask another node",
             "cluster");
     } else if (target == ID_OTHER) {
-        call_refuse(first, GRPC_UNAVAILABLE,
-                    "this node is not a member of the cluster that the call names; check the address. A restored or "
-                    "recovered cluster has a new id, and a shard then needs `lockstep shard rejoin`",
-                    "cluster");
+        call_refuse(first, GRPC_UNAVAILABLE, API_OTHER_CLUSTER_TEXT, "cluster");
     } else if (referrer == ID_OTHER || referrer == ID_MALFORMED) {
         call_refuse(first, GRPC_UNAVAILABLE, "this node is not a member of the cluster that advertises this address",
                     "referrer");

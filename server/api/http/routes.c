@@ -122,6 +122,9 @@ static bool http_route_is_rebound(const struct http_route *route, const struct c
 static void http_serve(struct connection *connection, struct http1_request *request, struct http_response *ret)
 {
     const struct http_route *route = http_route_find(request);
+    const enum id_match cluster =
+        request->cluster_id.data != nullptr ? api_cluster_match(connection->api, request->cluster_id) : ID_ABSENT;
+
     if (route == NULL) {
         http_refuse(ret, 404, "this path is unknown; GET has these paths:");
         for (size_t i = 0; i < HTTP_ROUTES; i++) buffer_print(&ret->body, "  %s\n", http_routes[i].path);
@@ -141,6 +144,11 @@ static void http_serve(struct connection *connection, struct http1_request *requ
                      "a browser or Prometheus needs no certificate on the port that listen_monitor opens\n");
     } else if (http_route_is_rebound(route, connection, request)) {
         http_refuse(ret, 403, HTTP_REBOUND_TEXT);
+    } else if (cluster == ID_MALFORMED) {
+        http_refuse(ret, 400, API_MALFORMED_CLUSTER_TEXT);
+    } else if (cluster == ID_OTHER) {
+        /* A load balancer that sends the id with its probes thereby avoids a replaced cluster (SV27). */
+        http_refuse(ret, 503, API_OTHER_CLUSTER_TEXT);
     } else if (route->permission != 0 && connection->unidentified.is_listed && !connection_admit(connection, NULL)) {
         http_refuse(ret, 503, "all connections are in use; try again, or ask the port that listen_monitor opens");
         request->keep_alive = false;

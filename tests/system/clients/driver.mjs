@@ -29,7 +29,8 @@ subscribe('http2.client.stream.created', () => grpcCalls++);
 
 const operations = {
   grpc_calls: () => grpcCalls,
-  open: ({ name, endpoints, timeout }) => void named.set(name, new Client(endpoints, { timeoutMs: ms(timeout) })),
+  open: ({ name, endpoints, timeout, cluster_id: clusterId }) =>
+    void named.set(name, new Client(endpoints, { timeoutMs: ms(timeout), clusterId })),
   close: ({ client }) => client.close(),
   async propose({ client, command, ...request }) {
     const { reply, index, position, clusterId } = await client.propose(command, options(request));

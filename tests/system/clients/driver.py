@@ -73,8 +73,8 @@ class Work:
         self.ends[job].set_exception(RuntimeError(crash)) if crash else self.ends[job].set_result(answer)
 
 
-def op_open(name, endpoints, timeout):
-    opened[name] = (lockstep.AsyncClient if IS_ASYNC else lockstep.Client)(endpoints, timeout=timeout)
+def op_open(name, endpoints, **options):
+    opened[name] = (lockstep.AsyncClient if IS_ASYNC else lockstep.Client)(endpoints, **options)
 
 
 def outcome_of(found):

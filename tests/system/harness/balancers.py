@@ -53,11 +53,12 @@ class Balancers:
             shutil.copy(proxy.ca, self.files / file)
         return proxy
 
-    def start(self, heading, edit=str):
+    def start(self, heading, edit=str, cluster_id=""):
         """Run the configuration under this heading of the guide, and return its port."""
         program, text = re.search(rf"(?s)\n## {heading}\n.*?```(haproxy|nginx)\n(.*?\n)```", self.guide).groups()
         port = ports.free_port()
         text = edit(text).replace("7400", str(port))
+        text = text.replace('"" "";', f'"" "{cluster_id}";')  # nginx does not read the environment
         text = text.replace("10.0.0.", network.PREFIX).replace("/etc/proxy", str(self.files))
 
         file = self.files / f"{port}.conf"
@@ -65,6 +66,7 @@ class Balancers:
         arguments = ["-e", "stderr", "-p", ".", "-c"] if program == "nginx" else ["-db", "-n", "100", "-f"]
         log = file.with_suffix(".log")
         command = [shutil.which(program) or f"/usr/sbin/{program}", *arguments, file]
-        self.case.addCleanup(process.end, process.start(command, log, directory=self.files))
+        environment = {"LOCKSTEP_CLUSTER_ID": cluster_id} if cluster_id else {}
+        self.case.addCleanup(process.end, process.start(command, log, environment, self.files))
         until(lambda: is_listening(port), settings.timeout(60), log.read_text)
         return port

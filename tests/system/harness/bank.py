@@ -72,9 +72,9 @@ def build_stub(folder, language):
     return f"{variables}exec {run} -"
 
 
-def start_stub(folder, language, endpoints, prefix=()):
+def start_stub(folder, language, endpoints, prefix=(), variables=()):
     script = build_stub(folder, language)
-    return Program(*prefix, "bash", "-c", script, directory=folder, variables={"ENDPOINTS": endpoints})
+    return Program(*prefix, "bash", "-c", script, directory=folder, variables=dict(variables, ENDPOINTS=endpoints))
 
 
 def field(number, data):

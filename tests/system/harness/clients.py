@@ -62,9 +62,9 @@ class Driver:
     def new(self, kind):
         return Handle(self, kind, f"{kind}{next(self._ids)}")
 
-    def open(self, endpoints, timeout=SECONDS):
+    def open(self, endpoints, timeout=SECONDS, **options):
         client = self.new("client")
-        self.start("open", name=client.name, endpoints=list(endpoints), timeout=timeout).result(SECONDS)
+        self.start("open", name=client.name, endpoints=list(endpoints), timeout=timeout, **options).result(SECONDS)
         return client
 
     def grpc_calls(self):

@@ -382,6 +382,27 @@ TEST(addresses_that_nobody_uses_make_space_for_those_that_are_learnt) /* C2 */
     lockstep_client_close(client);
 }
 
+TEST(option_cluster_id_overrides_the_variable_and_must_be_well_formed)
+{
+    struct lockstep_client_options options = {.size = sizeof options, .endpoints = fake.all, .no_session = true};
+    struct lockstep_client *client;
+    char why[256];
+    ck_assert_int_eq(setenv("LOCKSTEP_CLUSTER_ID", "c0ffee", 1), 0);
+    const int by_variable = lockstep_client_open(&options, &client, why, sizeof why);
+
+    options.cluster_id = "00000000C0FFEE01";
+    const int by_option = lockstep_client_open(&options, &client, nullptr, 0);
+    ck_assert_int_eq(unsetenv("LOCKSTEP_CLUSTER_ID"), 0);
+    ck_assert(by_variable == LOCKSTEP_EINVAL && strstr(why, "LOCKSTEP_CLUSTER_ID 'c0ffee'") != nullptr);
+    ck_assert_int_eq(by_option, 0);
+
+    UNIT_WAIT_UNTIL(strstr(query(client, "state", LOCKSTEP_LOCAL).text, "another cluster") != nullptr, (void)0);
+    lockstep_client_close(client);
+
+    options.cluster_id = "c0ffee";
+    ck_assert_int_eq(lockstep_client_open(&options, &client, nullptr, 0), LOCKSTEP_EINVAL);
+}
+
 TEST(a_node_that_goes_away_is_named_while_its_last_calls_run)
 {
     struct lockstep_client *client = client_of_node(0);

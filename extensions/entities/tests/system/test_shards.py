@@ -390,6 +390,35 @@ class Commands(ShardsCase):
             ),
         )
 
+    def test_the_cluster_id_of_one_shard_leads_to_all_shards(self):  # SV27
+        def lockstep(*words):
+            command = [settings.PROGRAM, *words, "--timeout", f"{settings.timeout(60)}s"]
+            code, out, errors = process.run(command, settings.timeout(120), variables, self.directory)
+            self.assertEqual(code, 0, f"{words}: {out}{errors}")
+            return out
+
+        first, second = self.shards[1]["n1"], self.shards[2]["n1"]
+        required = {"LOCKSTEP_CLUSTER_ID": f"{first.status_now().cluster_id:016x}"}
+        variables = {"LOCKSTEP_ENDPOINTS": f"{second.client_endpoint},{first.client_endpoint}", **required}
+
+        # A node ignores the variable when it forwards a request, and so does its relay.
+        second.close()
+        second.environment.update(required)
+        self.shards[2].start().settled()
+        self.shards.move("pump/b", 1)
+        self.shards.move("pump/b", 2)
+        lockstep("ask", "pump/a", "set", "level=1")
+        self.assertEqual(self.answer(second, "GET", "/v1/entities/pump/a")["record"]["level"], 1)
+
+        lockstep("ask", "pump/b", "set", "level=2")
+        self.assertRegex(lockstep("list", "pump"), r"(?s)pump/a.*pump/b|pump/b.*pump/a")
+        self.assertIn(f"{second.status_now().cluster_id:016x}", lockstep("status", "--wide", "--shard", "2"))
+        self.assertIn(second.client_endpoint, lockstep("member", "list", "--shard", "2"))
+        self.assertNotIn("not a member", lockstep("status") + lockstep("shard", "list"))
+        lockstep("machine", "upgrade", pumps(self.directory, 2))
+        lockstep("shard", "add", self.shards.start_cluster("s3", machine=pumps(self.directory, 2)).endpoints()[0])
+        lockstep("backup", "create", "--to", "copy")
+
     def test_an_empty_cluster_at_the_address_of_a_shard_gets_no_command(self):  # SH2, SH14
         node = self.shards[2]["n1"]
         node.close()

@@ -376,6 +376,40 @@ TEST_LOOP(command_runs_only_in_the_cluster_that_it_names, 0, sizeof precondition
     ck_assert_str_eq(call->cluster_id, CLUSTER_ID);
 }
 
+/* SV27 */
+TEST_LOOP(probe_succeeds_only_in_the_cluster_that_it_names, 0, sizeof preconditions / sizeof *preconditions)
+{
+    join_cluster();
+    rig.node.status.ready = true;
+    const char *const *metadata = METADATA("lockstep-cluster-id", preconditions[_i].cluster_id);
+    const struct client_call *check = rig_request(client, 0, rpc_path(RPC_HEALTH_CHECK), slice_of(""), 0, metadata);
+    rig_settle(&rig);
+    ck_assert_int_eq(check->status, preconditions[_i].status);
+
+    static const char *const paths[] = {"/readyz", "/livez", "/metrics"};
+    for (size_t i = 0; i < sizeof paths / sizeof *paths; i++) {
+        char request[128];
+        snprintf(request, sizeof request, "HEAD %s HTTP/1.1\r\nHost: a\r\nLockstep-Cluster-Id: %s\r\n\r\n", paths[i],
+                 preconditions[_i].cluster_id);
+        const long status = strtol(rig_http(&rig, request, nullptr) + strlen("HTTP/1.1 "), nullptr, 10);
+        ck_assert_int_eq(status, grpc_status_to_http(preconditions[_i].status));
+    }
+}
+
+TEST(node_whose_state_machine_has_not_started_can_be_inspected_with_its_cluster_id)
+{
+    join_cluster();
+    rig.node.status.runner.started = false;
+
+    const char *const *metadata = METADATA("lockstep-cluster-id", CLUSTER_ID);
+    const struct client_call *locate = rig_request(client, 0, rpc_path(RPC_LOCATE), slice_of(""), 0, metadata);
+    const struct client_call *check = rig_request(client, 1, rpc_path(RPC_HEALTH_CHECK), slice_of(""), 0, metadata);
+    rig_settle(&rig);
+
+    ck_assert(locate->ends == 1 && locate->status == GRPC_OK);
+    ck_assert(check->ends == 1 && check->status == GRPC_OK);
+}
+
 TEST(precondition_that_does_not_fit_into_the_metadata_is_not_ignored) /* SV27 */
 {
     char filler[820] = "";
