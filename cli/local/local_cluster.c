@@ -29,6 +29,7 @@
 
 #include "base/assert.h"
 #include "base/config.h"
+#include "base/path.h"
 #include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/authority/certificate_make.h"
@@ -289,7 +290,7 @@ bool cluster_exists(const char *directory)
 {
     char path[PATH_MAX];
     snprintf(path, sizeof path, "%.4000s/lockstep.toml", directory);
-    return access(path, F_OK) == 0;
+    return path_may_exist(path);
 }
 
 int cluster_open(const struct cluster_options *options, struct local_cluster *ret, char why[CLUSTER_WHY_BYTES_MAX])
@@ -345,7 +346,7 @@ bool cluster_has_no_data(const struct local_cluster *cluster)
     char path[sizeof cluster->directory + 32];
     for (uint32_t i = 0; i < cluster->count; i++) {
         snprintf(path, sizeof path, "%s/%s/data.mdb", cluster->directory, cluster->nodes[i].name);
-        if (access(path, F_OK) == 0) return false;
+        if (path_may_exist(path)) return false;
     }
     return true;
 }
