@@ -70,13 +70,13 @@ class Gateway(Case):
         (self.balancers.files / "jwt.pem").write_bytes(self.issuer.public_key())
         self.connect(str)
 
-    def connect(self, edit):
+    def connect(self, edit, cluster_id=""):
         def for_one_node(text):
             return edit(
                 re.sub(r"10\.0\.0\.\d:7401", self.node.client_endpoint, text).replace(":7400", "127.0.0.1:7400")
             )
 
-        self.port = self.balancers.start(HEADING, for_one_node)
+        self.port = self.balancers.start(HEADING, for_one_node, cluster_id)
         trust = grpc.ssl_channel_credentials(self.proxy.ca.read_bytes())
         options = [("grpc.default_authority", balancers.NAME)]
         self.channel = self.enterContext(grpc.secure_channel(f"127.0.0.1:{self.port}", trust, options))
@@ -97,6 +97,18 @@ class Gateway(Case):
         command += ["-H", f"Authorization: Bearer {token}"] if token else []
         _, out, _ = process.run([*command, "-w", "%{http_code}", *flags, f"https://{host}{path}"])
         return int(out[-3:]), out[:-3].strip()
+
+    def test_a_gateway_that_requires_a_cluster_passes_no_call_to_another(self):  # SV27
+        token, cluster_id = self.issuer.token("ada"), self.node.status_now().cluster_id
+        as_json = "/test.v1.Counter/Add", "-d", '{"number":1}'
+
+        self.connect(str, f"{cluster_id ^ 1:016x}")
+        self.assertEqual(self.rejection(token, "Add", Note(number=1)).code(), Status.UNAVAILABLE)
+        self.assertEqual(self.curl(token, *as_json)[0], 503)
+
+        self.connect(str, f"{cluster_id:016x}")
+        self.assertEqual(self.call(token, "Add", Note(number=1)).number, 1)
+        self.assertEqual(self.curl(token, *as_json)[0], 200)
 
     def test_only_a_valid_token_names_the_caller(self):  # F19
         ada, bob, who = self.issuer.token("ada"), self.issuer.token("bob"), Note(text="who")
