@@ -347,6 +347,7 @@ class Pods(Case):
         self.loss_of_all_volumes_and_a_restore()
         self.while_counting(self.next_release_forward_back_and_forward)
         self.counter.close()
+        self.restore_beside_old_volumes()
         self.uninstall()
         self.shards()
 
@@ -461,6 +462,20 @@ class Pods(Case):
         self.follow("With Helm", 1, "upgrading.md")
         self.wait_healthy()
         self.assertGreater(cluster()[1], level)
+
+    def restore_beside_old_volumes(self):
+        """Only the first volume is deleted. Which side yields depends on how soon the pods' names resolve."""
+        stop, _, restore, start = guide_blocks("kubernetes.md", "Restoring", "sh")[1].splitlines()
+        for line in (stop, "kubectl delete pvc data-demo-0", restore, start):
+            self.run_(*shlex.split(line, comments=True))
+
+        def yielded():
+            names = ("demo-0", "demo-1", "demo-2")
+            logs = {name: self.run_("kubectl", "logs", name, "--previous", check=False) or "" for name in names}
+            return [name for name, log in logs.items() if "/yielded-" in log]
+
+        until(lambda: yielded() in (["demo-0"], ["demo-1", "demo-2"]), settings.timeout(240), yielded, pause=1)
+        say(f"a restore beside old volumes: {' and '.join(yielded())} yielded")
 
     def uninstall(self):
         """No pod waits for its grace period of an hour."""

@@ -382,6 +382,13 @@ class Installed(Case):
         self.sh("systemctl start lockstep@n1")
         self.wait("systemctl status lockstep@n1 | grep 'Working normally; n1 leads'")
 
+        # The old nodes return, and systemd must not restart them once they have yielded.
+        self.sh("systemctl start --no-block lockstep@n2 lockstep@n3")
+        for unit in UNITS[1:]:
+            self.wait(f"systemctl is-failed {unit}")
+            self.assertEqual([self.unit(unit, field) for field in ("ExecMainStatus", "SubState")], ["7", "failed"])
+            self.wait(f"journalctl --unit {unit} | grep 'cluster was replaced'")
+
     def found_own_cluster(self):
         """A single node, with the user's own machine, with TLS, and with a journal outside the unit's folders."""
         self.sh("systemctl stop lockstep@n1")
