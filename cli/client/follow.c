@@ -75,7 +75,7 @@ static int wait_unless_ended(struct pollfd *fds, nfds_t count, const struct time
     return ready;
 }
 
-/* Parse POSITION or POSITION.NUMBER. */
+/* Parse POSITION or POSITION.NUMBER. A bookmark's number -1 stands before the first event, so it is the same as none. */
 static bool follow_read_start(const char *text, struct lockstep_bookmark *ret)
 {
     char position[32];
@@ -83,7 +83,8 @@ static bool follow_read_start(const char *text, struct lockstep_bookmark *ret)
     int digits = (int)strcspn(text, ".");
     snprintf(position, sizeof position, "%.*s", digits, text);
 
-    if (text[digits] == '.' && (!text_parse_u64(text + digits + 1, &number) || number > UINT32_MAX)) return false;
+    const bool has_number = text[digits] == '.' && strcmp(text + digits, ".-1") != 0;
+    if (has_number && (!text_parse_u64(text + digits + 1, &number) || number > UINT32_MAX)) return false;
     ret->number = (uint32_t)number;
     return text_parse_u64(position, &ret->position) && ret->position > 0;
 }

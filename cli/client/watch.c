@@ -170,7 +170,7 @@ static void watching_show_bookmark(struct follow *follow)
     if (!follow_should_continue(follow) || !follow->is_running || next->cluster_id == 0) return;
     if (next->position <= w->printed_position || cli_now_ns() < w->bookmark_due_ns) return;
 
-    output_print_item(OUTPUT(Bookmark, .position = next->position, .number = next->number,
+    output_print_item(OUTPUT(Bookmark, .position = next->position, .number = (int64_t)next->number - 1,
                              .cluster_id = next->cluster_id, .bookmark = true));
     w->printed_position = next->position;
     w->bookmark_due_ns = cli_now_ns() + WATCHING_BOOKMARK_MS * NS_PER_MS;
@@ -397,7 +397,7 @@ const struct command command_watch = {
                "Each line starts with the command's position and the event number. To resume after event 17.2:\n"
                "  lockstep watch user/ --from 17.3 --cluster-id 8ad31085d77dff74\n"
                "If your events are rare, add --bookmarks and -o json, so that your stored position does not expire. A "
-               "line with the field 'bookmark' is not an event, but has the position and number at which to resume.\n"
+               "line with the field 'bookmark' is not an event. Store it like one, and resume at the next number.\n"
                "Members keep only recent events. With --backup, a watch that has fallen behind recomputes the missing "
                "events from the directory of 'lockstep backup follow', and then continues live. The state machine runs "
                "locally for that, as in 'lockstep machine replay'.\n"

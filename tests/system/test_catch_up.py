@@ -195,8 +195,9 @@ class CatchUp(ReplayCase):
         self.assertIn("is before the backup", self.watch("--from", "1.1", *flags, code=5))
 
         # No bookmark may pass the events that --count leaves out, and none appears without the flag.
-        start = ("--from", f"{last['position']}.{last['number']}")
-        for more in (("--bookmarks",), ()):
+        self.assertEqual(last["number"], -1)
+        for more, number in ((("--bookmarks",), -1), ((), 0)):
+            start = ("--from", f"{last['position']}.{number}")
             printed = re.findall(r"(?m)^\{.*", self.watch(*start, *flags, *more))
             event = json.loads(printed[-1])
             self.assertEqual((event["name"], int(event["data"])), ("trade", 2))
