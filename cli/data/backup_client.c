@@ -134,6 +134,8 @@ static int link_ask(void *context, const struct backup_request *request, struct 
             (void)poll(NULL, 0, BUSY_PAUSE_MS);
         } else if (!r->gone && !is_foreign) {
             return 0;
+        } else if (refusals.has_warned && cli_interrupted()) {
+            return text_fail(LOCKSTEP_ECLOSED, why, why_capacity, "stopped while waiting for an absent member");
         } else if (!link_try_next_member(link, request->part, &refusals)) {
             /* The first member has lost its snapshot, perhaps to corruption. It could offer the same one again, so the
              * next attempt must begin at another member. */

@@ -506,9 +506,19 @@ class Continuous(BackupCase):
             keeper.kill()
             return position
 
+        def follow_until_it_waits():
+            self.said.write_text("")
+            waiting = self.follow(cluster.endpoints(), "--timeout", "10m", base_every="1h")
+            self.wait(lambda: "for the others" in self.said.read_text(), self.said.read_text)
+            return waiting
+
         position = leave_log_only_at_keeper()
-        follower = self.follow(cluster.endpoints(), "--timeout", "10m", base_every="1h")
-        self.wait(lambda: "for the others" in self.said.read_text(), self.said.read_text)
+        follower = follow_until_it_waits()
+        follower.terminate()
+        follower.wait(settings.timeout(60))
+        self.assertNotIn("gap:", self.said.read_text())
+
+        follower = follow_until_it_waits()
         keeper.start()
         self.wait(lambda: self.reached() >= position, self.said.read_text)
         self.assertNotIn("gap:", self.said.read_text())
