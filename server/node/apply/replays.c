@@ -207,6 +207,20 @@ static void replays_note_outvoted(struct apply *apply)
     r->store_ns = 0;
 }
 
+/* After a recovery, the record belongs to another cluster, whose divergences no longer count. A substitute must still
+ * reproduce the hashes of an entry that this log has inherited, and those have an earlier term than its configuration. */
+static void replays_begin_incarnation(struct apply *apply)
+{
+    struct node_replays *r = apply->replays;
+    const struct runner_hashes newest = r->record.newest;
+    r->record = (struct replay_record){.cluster_id = replication_cluster_id(&apply->replication), .build = r->build};
+    if (apply->options.substitute_for[0] == 0 || newest.index == 0) return;
+
+    const raft_index first = node_configuration_latest(&apply->replication)->index;
+    if (newest.index < first && raft_term_at(apply->raft, newest.index) < raft_term_at(apply->raft, first))
+        r->record.newest = newest;
+}
+
 void node_replays_step(struct apply *apply)
 {
     struct node_replays *r = apply->replays;
@@ -216,10 +230,7 @@ void node_replays_step(struct apply *apply)
                   "%s: the file 'hashes' could not be written or flushed; replace the disk, then start again",
                   apply->options.data_directory);
 
-    /* After a restore or recovery, the stored hashes belong to another history. */
-    if (r->record.cluster_id != replication_cluster_id(&apply->replication))
-        r->record =
-            (struct replay_record){.cluster_id = replication_cluster_id(&apply->replication), .build = r->build};
+    if (r->record.cluster_id != replication_cluster_id(&apply->replication)) replays_begin_incarnation(apply);
     replays_note_outvoted(apply);
 
     /* Drop the hashes if the replica has diverged, or a skip or upgrade has changed the history that they cover. A

@@ -541,6 +541,16 @@ TEST_LOOP(substitute_whose_replay_differs_ends_the_node_and_changes_nothing, 0, 
     ck_assert(!replay_alarm(leader));
 }
 
+TEST(substitute_is_also_compared_after_a_recovery)
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    answer_by_the_clock(false);
+    cluster_kill(cluster, leader);
+    ck_assert_int_eq(cluster_recover(cluster, leader), 0);
+
+    expect_substitute_stopped();
+}
+
 TEST(substitute_answers_nothing_before_its_replay_is_compared)
 {
     begin_with((struct cluster_options){.nodes = 1, .command_ns = 500 * CLUSTER_MS});
