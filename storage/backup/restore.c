@@ -15,6 +15,7 @@
 #include "base/assert.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "storage/backup/time_file.h"
 #include "storage/budget.h"
 #include "storage/directory/builder.h"
 #include "storage/directory/incarnation_files.h"
@@ -44,9 +45,13 @@ static int restore_begin(const struct restore_options *options, const struct ide
     /* The file must exist before the incarnation does, or a crash could leave one that skips its probation (I8). */
     const char *directory = options->storage.directory;
     int rc = incarnation_file_create(options->storage.disk, directory, INCARNATION_PROBATION, options->cluster_id, "");
+
+    /* The old incarnation's backups must not show in the status of the new one, which has none. */
+    if (rc == 0) rc = storage_file_remove(options->storage.disk, directory, BACKUP_TIME_FILE_NAME);
+    if (rc == 0) rc = storage_file_remove(options->storage.disk, directory, BACKUP_MARK);
     if (rc != 0)
-        return text_fail(rc, why, why_capacity, "data directory %s: a file cannot be created: %s; check the disk",
-                         directory, lockstep_error_text(rc));
+        return text_fail(rc, why, why_capacity, "data directory %s: cannot be written: %s; check the disk", directory,
+                         lockstep_error_text(rc));
 
     const struct configuration *joined = &identity->joined.configuration;
     struct incarnation incarnation = {.cluster_id = options->cluster_id,

@@ -503,7 +503,7 @@ TEST(a_full_disk_gets_space_from_expired_files_also_after_a_gap)
 TEST_LOOP(files_expire_while_the_disk_is_full_also_if_a_new_incarnation_has_begun, 0, 2) /* BK3 */
 {
     options.base_every_ns = SECOND;
-    options.keep_ns = 100 * SECOND;
+    options.keep_ns = 110 * SECOND;
     begin_with((struct cluster_options){.nodes = 1});
     write_and_follow();
     let_hold_end();
@@ -731,6 +731,19 @@ TEST_LOOP(the_log_is_kept_through_a_power_cut_without_the_member_that_got_the_re
     if (!writes_first) write_beyond_snapshots();
 
     expect_no_gap();
+}
+
+TEST(a_recovered_cluster_knows_of_no_backup)
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    for (int i = 0; i < 2; i++) expect_ok(follow_round());
+    cluster_kill(cluster, 0);
+
+    ck_assert_int_eq(cluster_recover(cluster, 0), 0);
+    start_node(0);
+    cluster_run(cluster, SECOND);
+
+    ck_assert_uint_eq(node_backups_known(&cluster_node(cluster, 0)->requests).newest_ms, 0);
 }
 
 TEST(a_report_is_durable_once_it_is_answered_and_a_single_backup_does_not_replace_it)
