@@ -82,7 +82,8 @@ struct configuration {
     uint64_t cluster_id;
     uint32_t incarnation;
     /* When this incarnation began, by the clock of its first node, and later than the one that it continues (I7). 0 for
-     * the first incarnation, and for one that began without configuration_can_record_incarnation_time(). */
+     * the first incarnation. One that began without configuration_can_record_incarnation_time() has 0 until its upgrade
+     * is finalized, and then that time. */
     uint64_t incarnation_ns;
     uint32_t format_level; /* selects the formats that members write (U9) */
     uint32_t member_count;

@@ -8,8 +8,8 @@
  *             40 configuration_index  48 promise_ns  56 ring_bytes  64 cluster, name, machine, machine_version: 64
  *             bytes each, padded with at least one zero  320 address, client: 272 bytes each, padded in the same way
  *             864 listen_host: 16 bytes  880 commit: 16 bytes, padded
- *             from level 800, the lineage: 896 first_cluster_id  904 incarnation_ns  912 incarnation u32
- *             916 has_leader u32
+ *             from level 800, the lineage: 896 first_cluster_id  904 log_time_ns  912 has_leader
+ *             920 incarnation_ns  928 incarnation u32  932 dialled_crc u32
  *   reply     0 handshake of the answering node, without a lineage; if rejected, only its format levels, and leader_name
  *             896 accepted u32  900 error code of a rejection, i32  904 known.boot  912 known.index  920 known.term
  *             928 known.from  936 reason: 256 bytes

@@ -20,8 +20,10 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 #include <sys/uio.h>
 
+#include "base/crc32c.h"
 #include "base/formats.h"
 #include "base/ids.h"
 #include "proto/peer/local_packet.h"
@@ -58,10 +60,17 @@ enum { TRANSPORT_LINEAGE_FORMAT_LEVEL = 800 };
 /* Which incarnation of which cluster a dialler belongs to (I7, I8). All zero = not known. */
 struct transport_lineage {
     uint64_t first_cluster_id; /* the same in all incarnations */
-    uint64_t incarnation_ns;   /* as in struct configuration, like the next member */
+    uint64_t log_time_ns;      /* of the last entry, as of the start or the last change of leader */
+    uint64_t has_leader;
+    uint64_t incarnation_ns; /* as in struct configuration, like the next member */
     uint32_t incarnation;
-    uint32_t has_leader;
+    uint32_t dialled_crc; /* set by the transport: transport_address_crc() of the HOST:PORT that it has dialled */
 };
+
+static inline uint32_t transport_address_crc(const char *address)
+{
+    return crc32c(address, strlen(address));
+}
 
 /* How a node introduces itself. Nodes reject each other if their cluster or state machine differs, or if they have
  * no format level in common. The struct has the layout of the message (peer_message.h). */
@@ -251,9 +260,9 @@ struct transport_owner {
     /* A connection with this peer has opened, in either direction, and has not carried a message yet. May be NULL. */
     void (*connected)(void *context, unsigned peer);
 
-    /* An attempt to dial this peer has ended. `result` is 0 if the peer has accepted this node's handshake, the peer's
+    /* An attempt to dial this peer at `address` has ended. `result` is 0 if the peer has accepted this node's handshake, the peer's
      * code if it has rejected it, and otherwise EUNREACHABLE. Never calls the transport. May be NULL. */
-    void (*dialled)(void *context, unsigned peer, int result);
+    void (*dialled)(void *context, unsigned peer, const char *address, int result);
 
     /* Whether waking this peer, the member `id`, can be deferred if the members in `others` are woken immediately.
      * May be NULL: no peer is deferred. */

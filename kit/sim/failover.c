@@ -34,7 +34,8 @@ static bool failover_is_dialled_by(const struct failover *failover, const struct
     if (node == nullptr || node_incarnations_lineage(&node->replication).first_cluster_id == 0) return false;
 
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        const bool is_member = node_peer_at(&node->replication, peer)->kind == NODE_PEER_MEMBER;
+        const struct node_peer *row = node_peer_at(&node->replication, peer);
+        const bool is_member = row->kind == NODE_PEER_MEMBER && !row->has_moved;
         if (is_member && strcmp(node_options_of(node)->members[peer].peer, failover->address.peer) == 0) return true;
     }
     return false;

@@ -461,7 +461,9 @@ class Epochs(Offline):
         wrong = next(node for node in cluster.nodes if node is not leader)
         cluster.wait_equal()
         self.assertEqual(wrong.terminate(), 0)
-        self.assertEqual(lockstep("recover", "--config", cluster.config, "--node", wrong.name, "--confirm", "system")[0], 0)
+        self.assertEqual(
+            lockstep("recover", "--config", cluster.config, "--node", wrong.name, "--confirm", "system")[0], 0
+        )
 
         wrong.start()
 

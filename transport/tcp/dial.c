@@ -61,7 +61,8 @@ void tcp_dial_soon(struct peer *peer)
 static void attempt_report(const struct peer *peer)
 {
     const struct transport_owner *owner = &peer->tcp->owner;
-    if (owner->dialled != NULL && peer->out == NULL) owner->dialled(owner->context, peer->number, peer->answer);
+    if (owner->dialled != NULL && peer->out == NULL)
+        owner->dialled(owner->context, peer->number, peer->address, peer->answer);
 }
 
 /* Abandon the current attempt, record the reason for `lockstep status`, and schedule the next attempt. */
@@ -305,6 +306,7 @@ static void attempt_send_handshake(struct peer *peer)
 {
     uint8_t message[PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES_MAX];
     memcpy(peer->tcp->handshake.listen_host, &peer->tcp->listen_host, sizeof peer->tcp->listen_host);
+    peer->tcp->handshake.lineage.dialled_crc = transport_address_crc(peer->address);
     const uint32_t fields_bytes = peer_handshake_write(&peer->tcp->handshake, message + PEER_HEADER_BYTES);
     peer_header_seal(message, peer->out != NULL ? RENEWAL_HANDSHAKE : MESSAGE_HANDSHAKE, 0, fields_bytes, 0, 0);
 

@@ -250,7 +250,9 @@ static bool listens(const struct net_end *end, unsigned peer)
 
 static void net_report_dial(const struct net_end *end, unsigned peer, int result)
 {
-    if (end->owner.dialled != NULL) end->owner.dialled(end->owner.context, peer, result);
+    const char *set = strchr(end->peers[peer], ' '); /* as in listens() */
+    const char *address = set != NULL ? set + 1 : end->net->ends[end->end_of[peer]].handshake.address;
+    if (end->owner.dialled != NULL) end->owner.dialled(end->owner.context, peer, address, result);
 }
 
 /* Exchange handshakes, and return whether both ends accept. *ret_peer is the dialler's number at the dialled end. Ends
@@ -279,6 +281,7 @@ static bool net_exchange_handshakes(struct net_end *end, unsigned peer, unsigned
     struct transport_known known = {0};
     lk_assert(!end->net->is_in_handshake);
     end->net->is_in_handshake = true;
+    end->handshake.lineage.dialled_crc = transport_address_crc(to->handshake.address); /* see listens() */
     struct transport_handshake answer = to->handshake;
     if (end->handshake.cluster_id == 0) answer.cluster_id = 0; /* as transport/tcp/accept.c answers */
     end->refused[peer] = to->owner.handshake_check(to->owner.context, ret_peer, &end->handshake, reason);

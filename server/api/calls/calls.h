@@ -281,8 +281,11 @@ enum id_match api_cluster_match(const struct api *api, struct slice text);
 #define API_MALFORMED_CLUSTER_TEXT                                                                                     \
     "lockstep-cluster-id is malformed; send the 16 hexadecimal digits from an earlier response"
 #define API_OTHER_CLUSTER_TEXT                                                                                         \
-    "this node is not a member of the cluster that the call names; check the address and LOCKSTEP_CLUSTER_ID. A "      \
-    "restored or recovered cluster has a new id, and a shard then needs `lockstep shard rejoin`"
+    "this node is not a member of the cluster that the call names; check the address, or unset LOCKSTEP_CLUSTER_ID "   \
+    "and "                                                                                                             \
+    "run `lockstep status --wide`. A restored or recovered cluster has a new id, and a shard then needs `lockstep "    \
+    "shard "                                                                                                           \
+    "rejoin`"
 
 /* Update and return the metadata lockstep-cluster-id. The value is empty until the node has joined a cluster. The pair
  * lives as long as the API server. */

@@ -478,7 +478,7 @@ const struct problem_kind problem_kinds[] = {
             .code = "split_brain",
             .level = LEVEL_WARN,
             .cell = "split brain",
-            .sentence = "NODE was dialled by another incarnation of the cluster, which had a leader.",
+            .sentence = "NODE was dialled by another incarnation of the cluster, which has served too.",
             .advice = "Stop the cluster that your clients should not use, and move its data directories aside.",
             .meaning = "A cluster has worked beside the one that was restored or recovered from it. Commands that one "
                        "of them has acknowledged are missing in the other.",

@@ -9,11 +9,14 @@
  *
  *   the dialled node is       the dialler             the outcome
  *   on probation              has a leader            the dialled node yields: it is a mistake or a rehearsal
- *   on probation              has none                a starting dialler waits for the end of the probation
+ *   on probation              has none                a returning dialler waits for the end of the probation
  *   past its probation        is of an older one      the dialler yields
  *
- * A node that serves yields only for an answer from a member's address, never for an incoming connection. So no copy
- * at another address can stop it. */
+ * A copy of the cluster is also a newer incarnation, and must never stop its original. So a node that serves yields only
+ * for an answer, never for an incoming connection, and only if both sides agree that the answering node has the address
+ * of a member. A host name that still resolves to a reused IP address is not enough, and neither is a typo. */
+
+#include <string.h>
 
 #include "base/text.h"
 #include "server/node/replication/peers.h"
@@ -31,12 +34,16 @@ struct node_incarnations {
     bool is_on_probation;       /* the file exists; a read-only node never removes it */
     uint64_t probation_left_ns; /* until this node may serve */
 
-    bool awaits_answers;                 /* this node has started, and may have been replaced while it was down */
-    bool has_answered[RAFT_MEMBERS_MAX]; /* by peer number: a dial has ended, and shown no such replacement */
+    bool awaits_answers; /* this node was down or cut off, and may have been replaced meanwhile */
+    uint64_t led_at_ns;  /* when this node last had a leader */
+    struct incarnations_dial {
+        bool is_accepted;      /* the last one */
+        uint8_t failures_left; /* until the wait for this member's answer is given up; 0 = nothing is awaited */
+    } dials[RAFT_MEMBERS_MAX]; /* by peer number */
 
     char yields_to[TRANSPORT_NAME_BYTES_MAX]; /* the node of the other incarnation; "" = this node does not yield */
 
-    /* A node of another incarnation that had a leader when it dialled, for the status. */
+    /* A node of another incarnation that has served beside this one, for the status. */
     char rival[TRANSPORT_NAME_BYTES_MAX];
     bool was_rival_replaced;
     uint64_t rival_shown_until_ns;
@@ -58,15 +65,15 @@ static void incarnations_advise(const struct replication *replication, char *tex
     if (replication->incarnations->is_on_probation)
         text_append(
             text, capacity,
-            "; to keep that cluster, move %s aside, start this node empty, and run `lockstep member replace %s`. "
-            "To replace that cluster, stop all its nodes, delete %s/%s, and start this node again",
+            "; to keep that cluster, move %s aside, and put this node's own directory back, or start it empty and "
+            "run `lockstep member replace %s`. To replace that cluster, stop all its nodes, delete %s/%s, and start "
+            "this node again",
             o->data_directory, o->members[o->self].name, o->data_directory, file.text);
     else
-        text_append(
-            text, capacity,
-            "; move %s aside, start this node empty, and add it to the new cluster. To return to the old cluster "
-            "instead, stop all nodes of the new one, move their directories aside, and delete %s/%s",
-            o->data_directory, o->data_directory, file.text);
+        text_append(text, capacity,
+                    "; if that was intended, move %s aside, start this node empty, and add it to the new cluster. "
+                    "Otherwise stop all nodes of the new cluster, move their directories aside, and delete %s/%s",
+                    o->data_directory, o->data_directory, file.text);
 }
 
 /* Record the reason and fail the node. The error is ECORRUPT, after which a service manager does not restart it. */
@@ -136,6 +143,8 @@ int node_incarnations_start(struct replication *replication, char *why, size_t w
 
     /* At its first start, a node has just been bootstrapped or admitted. */
     m->awaits_answers = boot_counter(replication->boot) > 1;
+    m->led_at_ns = replication->now_ns;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) m->dials[peer].failures_left = 1;
     return 0;
 }
 
@@ -145,8 +154,9 @@ const char *node_incarnations_wait_text(const struct replication *replication)
     if (m->probation_left_ns != 0)
         return "this node was restored or recovered, and waits a few seconds to see whether the old cluster still "
                "works";
-    return m->awaits_answers ? "this node has started, and is asking the members whether its cluster was replaced"
-                             : nullptr;
+    return m->awaits_answers
+               ? "this node was down or cut off, and is asking the members whether its cluster was replaced"
+               : nullptr;
 }
 
 bool node_incarnations_wait(const struct replication *replication)
@@ -162,7 +172,8 @@ static bool members_have_answered(const struct replication *replication)
 
         const unsigned peer = node_peer_of(replication, known->members[i].id);
         if (peer == PEER_NONE) return false;
-        if (!replication->incarnations->has_answered[peer] && address_to_dial(replication, peer)[0] != 0) return false;
+        if (replication->incarnations->dials[peer].failures_left != 0 && address_to_dial(replication, peer)[0] != 0)
+            return false;
     }
     return true;
 }
@@ -205,6 +216,8 @@ void node_incarnations_step(struct replication *replication)
 
     if (m->probation_left_ns != 0) probation_advance(replication);
 
+    if (replication->leader != 0) m->led_at_ns = replication->now_ns;
+
     /* A node that has a leader has joined a cluster that serves already. */
     if (m->awaits_answers && (replication->leader != 0 || members_have_answered(replication))) {
         m->awaits_answers = false;
@@ -222,6 +235,7 @@ struct transport_lineage node_incarnations_lineage(const struct replication *rep
 
     const struct configuration *known = &node_configuration_latest_or_joined(replication)->configuration;
     return (struct transport_lineage){.first_cluster_id = replication->identity.bootstrap.cluster_id,
+                                      .log_time_ns = ring_last(replication->ring).time_ns,
                                       .incarnation_ns = known->incarnation_ns,
                                       .incarnation = known->incarnation,
                                       .has_leader = replication->leader != 0};
@@ -230,7 +244,9 @@ struct transport_lineage node_incarnations_lineage(const struct replication *rep
 /* The time counts first, because the restore of an old backup can have a lower number than the cluster it replaces. */
 static bool lineage_is_older(const struct transport_lineage *lineage, const struct configuration *own)
 {
-    if (lineage->incarnation_ns != own->incarnation_ns) return lineage->incarnation_ns < own->incarnation_ns;
+    const bool have_times = lineage->incarnation_ns != 0 && own->incarnation_ns != 0;
+    if (have_times && lineage->incarnation_ns != own->incarnation_ns)
+        return lineage->incarnation_ns < own->incarnation_ns;
     return lineage->incarnation < own->incarnation;
 }
 
@@ -245,8 +261,8 @@ static void incarnations_note_rival(struct replication *replication, const char 
 {
     struct node_incarnations *m = replication->incarnations;
     if (replication->now_ns >= m->rival_shown_until_ns)
-        node_log(replication, NODE_LOG_WARN, "%s belongs to another incarnation of this cluster, and has a leader",
-                 name);
+        node_log(replication, NODE_LOG_WARN,
+                 "%s belongs to another incarnation of this cluster, which has served beside this one", name);
 
     m->rival[0] = 0;
     text_append(m->rival, sizeof m->rival, "%s", name);
@@ -262,34 +278,87 @@ int node_incarnations_check(struct replication *replication, const struct transp
     if (theirs->first_cluster_id != replication->identity.bootstrap.cluster_id) return 0;
     if (handshake->cluster_id == replication_cluster_id(replication)) return 0;
 
+    const struct configuration *own = &node_configuration_latest_or_joined(replication)->configuration;
+    const char *own_address = node_peer_at(replication, replication->options.self)->said_peer;
+    const bool may_replace =
+        theirs->dialled_crc == transport_address_crc(own_address) && !replication->options.is_read_only;
+
     if (replication->incarnations->is_on_probation) {
         if (theirs->has_leader != 0) incarnations_yield_soon(replication, handshake->name);
-        if (theirs->has_leader != 0 || replication->options.is_read_only) return 0;
+        if (theirs->has_leader != 0 || !may_replace) return 0;
 
         return node_handshake_refuse(replication, reason, ANSWER_UNDECIDED,
-                                     "%s belongs to a cluster that is being replaced by a restore or a recovery",
-                                     handshake->name);
+                                     "%s has dialled a node that was just restored or recovered", handshake->name);
     }
 
-    const bool is_replaced = lineage_is_older(theirs, &node_configuration_latest_or_joined(replication)->configuration);
-    if (theirs->has_leader != 0) incarnations_note_rival(replication, handshake->name, is_replaced);
+    /* The log time also reveals a cluster that has served before its nodes were restarted. */
+    const bool has_served = own->incarnation_ns != 0 && theirs->log_time_ns > own->incarnation_ns;
+    const bool is_replaced = may_replace && lineage_is_older(theirs, own);
+    if (theirs->has_leader != 0 || has_served) incarnations_note_rival(replication, handshake->name, is_replaced);
     if (!is_replaced) return 0;
 
-    return node_handshake_refuse(replication, reason, ANSWER_REPLACED,
-                                 "%s belongs to a cluster that was replaced by a restore or a recovery",
-                                 handshake->name);
+    return node_handshake_refuse(
+        replication, reason, ANSWER_REPLACED,
+        "%s has dialled a node of a newer incarnation, which comes from a restore or a recovery", handshake->name);
 }
 
-void node_incarnations_dialled(struct replication *replication, unsigned peer, int result)
+static bool incarnations_reach_majority(const struct replication *replication)
+{
+    const struct configuration *known = &node_configuration_latest_or_joined(replication)->configuration;
+    unsigned voters = 0, reached = 0;
+    for (uint32_t i = 0; i < known->member_count; i++) {
+        if (known->members[i].role == CONFIGURATION_LEARNER) continue;
+
+        const unsigned peer = node_peer_of(replication, known->members[i].id);
+        voters++;
+        if (peer == replication->options.self ||
+            (peer != PEER_NONE && replication->incarnations->dials[peer].is_accepted))
+            reached++;
+    }
+    return 2 * reached > voters;
+}
+
+/* If the network returns after long enough for a recovery, the old nodes may find each other before they find their
+ * successor. So they ask again as after a start. A dial that was already under way proves nothing, and hence two must
+ * fail. */
+static void incarnations_note_accepted(struct replication *replication, unsigned peer)
 {
     struct node_incarnations *m = replication->incarnations;
-    if (!node_is_operational(replication) || node_peer_at(replication, peer)->kind != NODE_PEER_MEMBER) return;
+    const bool was_long_leaderless =
+        replication->leader == 0 && replication->now_ns - m->led_at_ns >= PROBATION_DIALS_NS;
+    const bool was_cut_off = was_long_leaderless && !m->awaits_answers && !incarnations_reach_majority(replication);
 
-    if (result == ANSWER_REPLACED) incarnations_yield_soon(replication, replication->options.members[peer].name);
+    m->dials[peer].is_accepted = true;
+    if (!was_cut_off || !incarnations_reach_majority(replication)) return;
 
-    const bool has_answered = result != ANSWER_REPLACED && result != ANSWER_UNDECIDED;
-    if (m->awaits_answers && has_answered && !m->has_answered[peer]) node_wake(replication, NODE_LOOP);
-    m->has_answered[peer] = has_answered;
+    m->awaits_answers = true;
+    for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++)
+        m->dials[other].failures_left = m->dials[other].is_accepted ? 0 : 2;
+}
+
+void node_incarnations_dialled(struct replication *replication, unsigned peer, const char *address, int result)
+{
+    struct node_incarnations *m = replication->incarnations;
+    const struct node_peer *row = node_peer_at(replication, peer);
+    if (!node_is_operational(replication) || row->kind != NODE_PEER_MEMBER) return;
+
+    /* An address at which the member was never found, from the file or from `member move`, may be a mistake. */
+    const bool is_known_address = strcmp(address, replication->options.members[peer].peer) == 0 && !row->has_moved;
+    const bool is_replaced = result == ANSWER_REPLACED && is_known_address;
+    if (is_replaced) incarnations_yield_soon(replication, replication->options.members[peer].name);
+
+    struct incarnations_dial *dial = &m->dials[peer];
+    if (result == 0)
+        incarnations_note_accepted(replication, peer);
+    else
+        dial->is_accepted = false;
+
+    if (is_replaced || result == ANSWER_UNDECIDED) {
+        dial->failures_left = 1;
+    } else if (dial->failures_left != 0) {
+        dial->failures_left = result == LOCKSTEP_EUNREACHABLE ? dial->failures_left - 1 : 0;
+        if (m->awaits_answers) node_wake(replication, NODE_LOOP);
+    }
 }
 
 static void incarnations_status(const struct replication *replication, struct node_status *ret)
@@ -301,9 +370,9 @@ static void incarnations_status(const struct replication *replication, struct no
         node_warn_advising(
             ret, PROBLEM_SPLIT_BRAIN,
             "list its last commands with `lockstep inspect --commands`, and resubmit those that you need",
-            "%s of the replaced cluster had a leader, and may have acknowledged commands that are lost", m->rival);
+            "%s of the replaced cluster has served, and may have acknowledged commands that are lost", m->rival);
     else
-        node_warn(ret, PROBLEM_SPLIT_BRAIN, "%s of another incarnation has a leader, and has dialled this node",
+        node_warn(ret, PROBLEM_SPLIT_BRAIN, "%s of another incarnation has served, and has dialled this node",
                   m->rival);
 }
 

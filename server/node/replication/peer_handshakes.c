@@ -360,6 +360,7 @@ static void dialled_record_answer(struct replication *replication, unsigned numb
 
     /* The operator gives `member add` only a name and addresses, so the id comes from the node that answers. */
     if (row->kind == NODE_PEER_JOINING) row->id = handshake->member_id;
+    row->has_moved = false;
     row->handshake_cluster_id = handshake->cluster_id;
     row->ring_bytes = handshake->ring_bytes;
 

@@ -149,7 +149,10 @@ static void peers_assign(struct replication *replication, unsigned number, enum 
     /* Forget the history of the previous id. A replacement that inherited the old member's start number and
      * acknowledged index would be taken for an outdated copy of that member. */
     if (row->id != id) row->boot_seen = row->acked = row->handshake_number = row->far_term = 0;
-    if (strcmp(options->peer, address) != 0) row->dials_second = false;
+    if (strcmp(options->peer, address) != 0) {
+        row->dials_second = false;
+        row->has_moved = row->kind == NODE_PEER_MEMBER;
+    }
     if (replication->peers_used <= number) replication->peers_used = number + 1;
 
     row->kind = (uint8_t)kind;

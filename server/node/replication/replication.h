@@ -338,7 +338,7 @@ struct transport_lineage node_incarnations_lineage(const struct replication *rep
 /* Check an incoming handshake. Returns 0, which says nothing about its validity, or an error with its reason. */
 int node_incarnations_check(struct replication *replication, const struct transport_handshake *handshake, char *reason);
 /* `dialled` of struct transport_owner. */
-void node_incarnations_dialled(struct replication *replication, unsigned peer, int result);
+void node_incarnations_dialled(struct replication *replication, unsigned peer, const char *address, int result);
 
 /* --- leadership.c: which member leads, and since when. */
 /* The core's effects report another role, term or leader. */
@@ -416,6 +416,7 @@ struct node_peer {
     char named_leader[CONFIGURATION_NAME_BYTES_MAX]; /* LISTED: the leader that this peer last named; "" = none (I4) */
     bool move_advised; /* a log line has said that the cluster knows other addresses of this member */
     bool has_led;      /* the member has led this node from said_peer */
+    bool has_moved;    /* the member's address has changed while this node ran, and has not accepted it yet */
     bool dials_second; /* the member is dialled at its second address, not at the configuration's */
     uint64_t dial_ns;  /* when the member was last connected, or when dials_second last changed */
 };

@@ -137,6 +137,10 @@ static void request_finalize_upgrade(struct requests *requests, const struct nod
     next.format_level = level;
     if (next.key_retention_s == 0 && configuration_can_record_key_retention(&next))
         next.key_retention_s = KEY_RETENTION_S_INHERITED;
+
+    /* A cluster that was restored from a backup of a lower level must still replace a predecessor at this one (I7). */
+    if (next.incarnation > 1 && next.incarnation_ns == 0 && configuration_can_record_incarnation_time(&next))
+        next.incarnation_ns = requests->env.wall_ns(requests->env.context);
     (void)node_propose_configuration(requests, &next);
 }
 

@@ -36,6 +36,7 @@ FIELDS = (
     "machine machine_version address client commit"
 ).split()
 HANDSHAKE_FORM = struct.Struct("<IIIIQQQQQQ64s64s64s64s272s272s16x16s")
+LINEAGE_LEVEL, UNKNOWN_LINEAGE = 800, bytes(40)  # follows a dialler's handshake from that level on
 HEADER_BYTES, REASON_BYTES = 32, 256
 REASON_AT = (
     HANDSHAKE_FORM.size + 40
@@ -76,9 +77,11 @@ def message(kind, sender, to, term, numbers=()):
 
 
 def handshake_write(handshake):
-    return HANDSHAKE_FORM.pack(
+    level = handshake["format_level"] or handshake["format_level_min"]
+    fields = HANDSHAKE_FORM.pack(
         *[handshake[field].encode() if isinstance(handshake[field], str) else handshake[field] for field in FIELDS]
     )
+    return fields + UNKNOWN_LINEAGE if level >= LINEAGE_LEVEL else fields
 
 
 def handshake_read(data):

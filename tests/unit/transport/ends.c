@@ -112,8 +112,9 @@ static void owner_connected(void *context, unsigned peer)
     ((struct end *)context)->connections[peer]++;
 }
 
-static void owner_dialled_end(void *context, unsigned peer, int result)
+static void owner_dialled_end(void *context, unsigned peer, const char *address, int result)
 {
+    (void)address;
     ((struct end *)context)->dial_results[peer] = result;
 }
 

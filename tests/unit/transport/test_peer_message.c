@@ -159,10 +159,10 @@ TEST_LOOP(handshake_has_a_lineage_only_at_a_level_whose_builds_read_it, 0, 2)
 
     const uint32_t count = peer_handshake_write(&written, bytes);
 
-    ck_assert_uint_eq(count, _i == 0 ? 896 : 920);
+    ck_assert_uint_eq(count, _i == 0 ? 896 : 936);
     ck_assert_int_eq(peer_handshake_read(bytes, count, &read), 0);
     ck_assert_mem_eq(&read.lineage, _i == 0 ? &none : &written.lineage, sizeof none);
-    ck_assert_int_eq(peer_handshake_read(bytes, _i == 0 ? 920 : 896, &read), LOCKSTEP_EPROTO);
+    ck_assert_int_eq(peer_handshake_read(bytes, _i == 0 ? 936 : 896, &read), LOCKSTEP_EPROTO);
 }
 
 TEST(reply_that_contradicts_itself_is_refused) /* accepted with an error, refused without one, an error above 0 */

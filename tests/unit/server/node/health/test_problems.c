@@ -878,7 +878,7 @@ static const struct {
     {PROBLEM_TLS_OPTIONAL, plain_text, LEVEL_OK, 1, "nF: clients need no TLS.|Require it.|"},
     {PROBLEM_CRL_OUTDATED, crl_old, LEVEL_WARN, 1, "nF's revocation list is outdated.|"},
     {PROBLEM_PEER_UNKNOWN, peer_claims, LEVEL_BAD, 0, "rejects n9, which its log and file lack"},
-    {PROBLEM_SPLIT_BRAIN, newer_incarnation_dials, LEVEL_WARN, 1, "nO of another incarnation has a leader"},
+    {PROBLEM_SPLIT_BRAIN, newer_incarnation_dials, LEVEL_WARN, 1, "nO of another incarnation has served"},
     {PROBLEM_CLIENT_LIMIT_NEAR, many_clients, LEVEL_WARN, 1,
      "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise "
      "limits.connections.|lockstep status --clients --to nF:1"},

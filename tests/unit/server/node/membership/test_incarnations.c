@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_incarnations.c - of two incarnations of a cluster that meet, one yields (I7, I8). */
+#include "kit/sim/host/sim_host.h"
 #include "storage/directory/incarnation_files.h"
 #include "tests/unit/server/node/membership/moves.h"
 
@@ -9,7 +10,8 @@ static const char replaced[] = "this node's cluster was replaced";
 
 static void crash_all(struct cluster *cluster, unsigned count)
 {
-    for (unsigned i = 0; i < count; i++) cluster_crash(cluster, i);
+    for (unsigned i = 0; i < count; i++)
+        if (cluster_runs(cluster, i)) cluster_crash(cluster, i);
 }
 
 static void recover_and_start(struct cluster *cluster, unsigned i)
@@ -88,7 +90,7 @@ TEST(old_majority_that_returns_yields_and_stays_down_without_its_successor)
 
     start_old_nodes(cluster);
     expect_old_nodes_to_yield(cluster);
-    ck_assert(!warns(cluster, 0, "had a leader"));
+    ck_assert(!warns(cluster, 0, "has served"));
 
     cluster_crash(cluster, 0);
     ck_assert(!cluster_start(cluster, 1));
@@ -112,19 +114,55 @@ TEST(old_nodes_that_start_during_the_probation_wait_for_its_end)
     cluster_close(cluster);
 }
 
-TEST(old_cluster_that_has_served_behind_a_partition_yields_and_is_reported)
+/* _i: 1 = the old nodes restart before the partition ends */
+TEST_LOOP(old_cluster_that_has_served_behind_a_partition_yields_and_is_reported, 0, 2)
 {
     struct cluster *cluster = start_recovered(3);
     partition_first_node(cluster, true);
     start_old_nodes(cluster);
     cluster_run(cluster, 5 * SECOND);
     ck_assert(status_of(cluster, 0).ready && status_of(cluster, 1).ready);
+    if (_i == 1) {
+        cluster_crash(cluster, 0);
+        propose_some(cluster, 1);
+        cluster_run(cluster, SECOND);
+        crash_all(cluster, 3);
+        ck_assert(cluster_start(cluster, 0));
+        start_old_nodes(cluster);
+    }
 
     partition_first_node(cluster, false);
     cluster_run(cluster, SECOND);
 
     ck_assert(cluster_runs(cluster, 0) && !cluster_runs(cluster, 1) && !cluster_runs(cluster, 2));
     ck_assert(warns(cluster, 0, "may have acknowledged commands that are lost"));
+    cluster_close(cluster);
+}
+
+TEST(old_nodes_that_were_cut_off_from_each_other_ask_again_before_they_lead)
+{
+    struct cluster *cluster = start(3, 3, 14);
+    cluster_crash(cluster, 0);
+    for (unsigned i = 1; i < 3; i++) {
+        sim_net_disconnect(cluster_net(cluster), i, 3 - i);
+        sim_net_partition(cluster_net(cluster), i, 0, true);
+    }
+    recover_and_start(cluster, 0);
+    cluster_run(cluster, 5 * SECOND);
+
+    /* Node 1 reaches node 2 again, and then a dial of node 0 fails that began during the outage. */
+    const struct node_options *options = node_options_of(cluster_node(cluster, 1));
+    const struct transport_owner owner = node_transport_owner(cluster_node(cluster, 1));
+    ck_assert(strcmp(options->members[0].name, "n1") == 0 && strcmp(options->members[2].name, "n3") == 0);
+    owner.dialled(owner.context, 2, options->members[2].peer, 0);
+    owner.dialled(owner.context, 0, options->members[0].peer, LOCKSTEP_EUNREACHABLE);
+    const uint32_t query = cluster_query(cluster, 1, NODE_LOCAL, false);
+    ck_assert_int_eq(cluster_query_result(cluster, query)->error, LOCKSTEP_EUNAVAILABLE);
+
+    /* If node 0 stays unreachable, the wait ends. */
+    for (unsigned i = 1; i < 3; i++) sim_net_partition(cluster_net(cluster), i, 3 - i, false);
+    cluster_run(cluster, 2 * SECOND);
+    ck_assert(status_of(cluster, 1).ready);
     cluster_close(cluster);
 }
 
@@ -203,6 +241,42 @@ TEST_LOOP(return_to_an_old_copy_replaces_the_incarnations_since, 1, 3)
     cluster_close(cluster);
 }
 
+static void finalize_upgrade(struct cluster *cluster)
+{
+    const struct node_machine_request request = {.action = NODE_MACHINE_FINALIZE_UPGRADE};
+    struct node_machine_result result = {};
+    for (unsigned round = 0; round < 100 && !result.done; round++) {
+        cluster_run(cluster, 100 * CLUSTER_MS);
+        node_machine_request(cluster_node(cluster, leader_of(cluster)), &request, &result);
+    }
+    ck_assert_msg(result.done && result.error == 0, "%s", result.text);
+}
+
+TEST(return_to_a_copy_from_before_the_upgrade_replaces_a_later_incarnation_once_it_is_finalized)
+{
+    struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(15)});
+    for (unsigned i = 0; i < 3; i++) {
+        cluster_build_install(cluster, i, (struct node_build){.levels = {700, 700}});
+        ck_assert(cluster_start(cluster, i));
+    }
+    ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
+    crash_all(cluster, 3);
+    cluster_copy(cluster, 0);
+    for (unsigned i = 0; i < 3; i++) cluster_build_install(cluster, i, (struct node_build){.levels = {700, 800}});
+    recover_and_start(cluster, 0);
+    finalize_upgrade(cluster);
+    add_empty_nodes(cluster);
+    crash_all(cluster, 3);
+
+    cluster_put_back(cluster, 0);
+    recover_and_start(cluster, 0);
+    finalize_upgrade(cluster);
+    start_old_nodes(cluster);
+
+    expect_old_nodes_to_yield(cluster);
+    cluster_close(cluster);
+}
+
 TEST(recovery_with_a_clock_that_is_behind_replaces_its_predecessor)
 {
     struct cluster *cluster = start_recovered(8);
@@ -235,21 +309,55 @@ TEST(old_directory_that_is_put_back_stops_no_member_of_the_successor)
     cluster_close(cluster);
 }
 
-TEST(newer_incarnation_at_an_address_that_no_member_has_stops_nothing)
+/* Node 3 serves a copy of the cluster at an address that no member has. Returns the original's leader. */
+static unsigned start_staging_copy(struct cluster *cluster)
 {
-    struct cluster *cluster = start_with_learner(10);
     cluster_crash(cluster, 3);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_REMOVE, 3), 0);
     cluster_run(cluster, SECOND);
+
     const unsigned leader = leader_of(cluster);
     recover_and_start(cluster, 3);
     cluster_run(cluster, 5 * SECOND);
+    return leader;
+}
 
-    /* An operator tries to add the copy, and so the leader dials it. */
-    const int number = cluster_change_kind(cluster, leader, NODE_CHANGE_ADD, 3, 5 * SECOND);
-    ck_assert_int_ne(cluster_change_wait(cluster, number, 10 * SECOND), 0);
+/* _i: the copy's address is given to 0 = `member add`; 1 = `member move`; 2 = a member's section of the files */
+TEST_LOOP(copy_whose_address_is_given_by_mistake_stops_nothing, 0, 3)
+{
+    struct cluster *cluster = start_with_learner(10);
+    const unsigned leader = start_staging_copy(cluster);
+    const unsigned absent = (leader + 1) % 3;
+    cluster_crash(cluster, absent);
+    cluster_run(cluster, 3 * SECOND);
 
-    for (unsigned i = 0; i < 4; i++) ck_assert(cluster_runs(cluster, i));
+    struct node_change_request move = {.kind = NODE_CHANGE_MOVE, .peer = "3:2", .timeout_ns = 5 * SECOND};
+    snprintf(move.name, sizeof move.name, "n%u", absent + 1);
+    struct node_member_options file[3];
+    for (unsigned i = 0; i < 3; i++) sim_host_describe(i, SIM_PEER_PORT, &file[i]);
+    snprintf(file[absent].peer, sizeof file[absent].peer, "3:2");
+
+    if (_i == 0) ck_assert_int_ge(cluster_change_kind(cluster, leader, NODE_CHANGE_ADD, 3, 5 * SECOND), 0);
+    if (_i == 1) ck_assert_int_eq(cluster_change_wait(cluster, cluster_change(cluster, leader, &move), 10 * SECOND), 0);
+    if (_i == 2) node_listed_set(cluster_node(cluster, leader), file, 3);
+    cluster_run(cluster, 10 * SECOND);
+
+    ck_assert(warns(cluster, 3, "has served"));
+    for (unsigned i = 0; i < 4; i++) ck_assert(cluster_runs(cluster, i) == (i != absent));
+    cluster_close(cluster);
+}
+
+/* _i: the dialler has meant 0 = the copy's address; 1 = a host name that still resolves to it */
+TEST_LOOP(only_a_node_that_has_the_dialled_address_answers_that_it_replaces_the_dialler, 0, 2)
+{
+    struct cluster *cluster = start_with_learner(13);
+    struct transport_handshake handshake;
+    char reason[TRANSPORT_REASON_BYTES_MAX];
+    node_transport_handshake(cluster_node(cluster, start_staging_copy(cluster)), &handshake);
+
+    handshake.lineage.dialled_crc = transport_address_crc(_i == 0 ? "3:2" : "n2.example.org:2");
+
+    ck_assert_int_eq(greet(cluster, 3, &handshake, reason), _i == 0 ? LOCKSTEP_ELOCKED : LOCKSTEP_EFOREIGN);
     cluster_close(cluster);
 }
 
