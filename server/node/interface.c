@@ -10,7 +10,7 @@ int node_propose(struct node *node, const struct node_command *command, bool may
     lk_assert(!node->in_iteration);
 
     struct node_command dated;
-    if (command->key_date_ms != 0 && node_keys_have_dates(&node->requests)) {
+    if (command->key_date_ms != 0 && node_keys_are_dated(&node->replication)) {
         dated = *command;
         dated.seq = key_seq_with_date(command->seq, command->key_date_ms);
         command = &dated;

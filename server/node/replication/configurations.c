@@ -80,6 +80,26 @@ uint32_t node_format_level(const struct replication *replication)
     return node_configuration_committed_or_joined(replication)->configuration.format_level;
 }
 
+/* The leader's commands follow the latest configuration in the log. A follower can rely only on a committed one. */
+static const struct configuration *configuration_for_commands(const struct replication *replication)
+{
+    const struct storage_configuration *known = raft_is_leader(replication->raft)
+                                                    ? node_configuration_latest(replication)
+                                                    : node_configuration_committed_or_joined(replication);
+    return &known->configuration;
+}
+
+bool node_keys_are_dated(const struct replication *replication)
+{
+    return node_is_operational(replication) && configuration_for_commands(replication)->key_retention_s != 0;
+}
+
+enum key_sharing node_keys_sharing(const struct replication *replication)
+{
+    if (!node_is_operational(replication)) return KEY_SHARING_NONE;
+    return key_sharing_at(configuration_for_commands(replication)->format_level);
+}
+
 static void configurations_store_level(struct replication *replication)
 {
     if (replication->storage != NULL) storage_format_level_raise(replication->storage, node_format_level(replication));

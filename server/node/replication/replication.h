@@ -190,6 +190,11 @@ bool node_removal_is_known(const struct replication *replication);
 
 /* The format level in force, by the newest committed configuration that this node knows (U9); 0 = it has no cluster. */
 uint32_t node_format_level(const struct replication *replication);
+/* Whether this node puts the dates of keys into its commands. If the leader does, it must reject the keys of a
+ * follower that does not: a dated copy of such a key may have been evicted, and only the date would tell (E12). */
+bool node_keys_are_dated(const struct replication *replication);
+/* The same for the shared ids of keys. A copy without that id would miss a key that is stored under it (E11). */
+enum key_sharing node_keys_sharing(const struct replication *replication);
 /* The cluster has reached a level at which this build cannot run. Fail the node, and name the release to use. */
 void node_format_level_refuse(struct replication *replication, uint32_t level);
 /* How many bytes may be uncommitted, by the newest configuration (R10); UINT64_MAX = this node has no cluster yet. */

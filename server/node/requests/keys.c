@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* keys.c - the node's part of idempotency keys: which parts of a key enter the log, the time that clients date them by,
- * and their alerts. The keys themselves are in statemachine/runner/sessions/keys.c. Thread: loop. Owns: nothing. */
+/* keys.c - the node's part of idempotency keys: the time that clients date them by, and their alerts.
+ * The keys themselves are in statemachine/runner/sessions/keys.c. Thread: loop. Owns: nothing. */
 #include <stdio.h>
 #include <sys/param.h>
 
@@ -14,26 +14,6 @@
 
 /* A client whose date is further off is told the time. A retry is late without any fault of its clock. */
 enum { KEYS_TOLERATED_AHEAD_MS = 1000, KEYS_TOLERATED_BEHIND_MS = 10000 };
-
-/* The leader's commands follow the latest configuration in the log. A follower can rely only on a committed one. */
-static const struct configuration *keys_configuration_for_commands(const struct requests *requests)
-{
-    const struct storage_configuration *known = raft_is_leader(requests->raft)
-                                                    ? node_configuration_latest(&requests->replication)
-                                                    : node_configuration_committed_or_joined(&requests->replication);
-    return &known->configuration;
-}
-
-bool node_keys_have_dates(const struct requests *requests)
-{
-    return node_is_operational(requests) && keys_configuration_for_commands(requests)->key_retention_s != 0;
-}
-
-enum key_sharing node_keys_sharing(const struct requests *requests)
-{
-    if (!node_is_operational(requests)) return KEY_SHARING_NONE;
-    return key_sharing_at(keys_configuration_for_commands(requests)->format_level);
-}
 
 uint64_t node_keys_retention_ns(const struct requests *requests)
 {

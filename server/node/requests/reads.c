@@ -378,7 +378,7 @@ static int query_take(struct requests *requests, const struct node_query *query,
         read.record.is_quarantined = query->is_quarantined;
         read.record.rehearsal.session = query->session;
         read.record.rehearsal.seq = query->seq;
-        if (key_sharing_includes(node_keys_sharing(requests), query->client))
+        if (key_sharing_includes(node_keys_sharing(&requests->replication), query->client))
             read.record.rehearsal.shared_key = query->shared_key;
         read.record.rehearsal.time_ns = node_majority_time(&requests->replication).reached_ns;
     }

@@ -122,11 +122,6 @@ void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id,
                          const struct reply *answer);
 
 /* --- keys.c: the node's part of idempotency keys. */
-/* Whether this node puts the dates of keys into its commands. If the leader does, it must reject the keys of a
- * follower that does not: a dated copy of such a key may have been evicted, and only the date would tell (E12). */
-bool node_keys_have_dates(const struct requests *requests);
-/* The same for the shared ids of keys. A copy without that id would miss a key that is stored under it (E11). */
-enum key_sharing node_keys_sharing(const struct requests *requests);
 /* As node_key_retention_ns() and node_key_time_ms(). */
 uint64_t node_keys_retention_ns(const struct requests *requests);
 uint64_t node_keys_time_ms(const struct requests *requests, uint64_t date_ms, bool always);
