@@ -242,7 +242,7 @@ static int backup_writer_check_name(const struct backup_target *target, char *wh
 
 /* Create and lock the unfinished file. A crash during an earlier backup may have left one, but a backup that is still
  * running would give its final name to ours. So only the holder of the lock may remove or rename that file.
- * ELOCKED: another process is writing it. EEXIST: it exists, and this process cannot tell. */
+ * ELOCKED: another process is writing it. */
 static int backup_writer_create(struct backup_writer *w)
 {
     const struct disk *disk = w->target.disk;
@@ -250,11 +250,6 @@ static int backup_writer_create(struct backup_writer *w)
 
     /* NFS grants an exclusive lock only on a file that is open for writing. */
     int rc = disk->open(disk->context, w->unfinished, DISK_LOCK, &leftover);
-    if (rc != 0 && rc != LOCKSTEP_ENOTFOUND && rc != LOCKSTEP_ELOCKED) {
-        bool is_there = false;
-        return disk->exists(disk->context, w->unfinished, &is_there) == 0 && is_there ? LOCKSTEP_EEXIST : rc;
-    }
-
     if (rc == 0) rc = disk->unlink(disk->context, w->unfinished);
     disk->close(leftover);
     if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc;
@@ -280,16 +275,10 @@ int backup_writer_open(struct backup_writer *w, const struct backup_target *targ
     if (rc == LOCKSTEP_ELOCKED)
         return text_fail(rc, why, why_capacity, "%s: another process is writing this backup; specify another file",
                          target->path);
-    if (rc == LOCKSTEP_EEXIST)
-        return text_fail(
-            rc, why, why_capacity,
-            "%s: exists, and cannot be locked, so another backup may be writing it; if none is, delete it. "
-            "Its file system must support locks",
-            w->unfinished);
     if (rc != 0)
         return text_fail(rc, why, why_capacity,
                          "%s: cannot be created: %s; check the directory and its permissions, and that its file system "
-                         "supports locks",
+                         "supports locks. If that file exists and no other backup is writing it, delete it",
                          w->unfinished, lockstep_error_text(rc));
 
     /* Another backup may have finished before this one got the lock. */

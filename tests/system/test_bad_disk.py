@@ -188,7 +188,7 @@ class BadDisks(Case):
         self.assertIn("another process", self.lockstep_on_bad_disk(*create, LOSE_NAME=unfinished))
 
         unfinished.write_text("of another backup")
-        self.assertIn("if none is, delete it", self.lockstep_on_bad_disk(*create, FAIL_LOCK=unfinished))
+        self.assertIn("is writing it, delete it", self.lockstep_on_bad_disk(*create, FAIL_LOCK=unfinished))
         self.assertEqual(unfinished.read_text(), "of another backup")
 
         watch = ("local", "--watch", settings.SOURCE / "tests/system/trades.c")
